@@ -10,7 +10,10 @@ use holdfast_types::{
     plan::{Change, Desired, EdgePlan, InstanceSpec, NodePlan, NodeRole, Reason, Transition},
     run::{Outcome, RunEnd},
     standby::PairStatus,
-    volume::{Condition, DesiredVolume, NodeVolumes, Origin, Usage, VolumePlan, VolumeReport},
+    volume::{
+        Condition, DesiredVolume, NodeVolumes, Origin, PointFailure, Snapshot, Usage, VolumePlan,
+        VolumeReport,
+    },
     volume_move::MoveStage,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,6 +157,7 @@ impl Machine {
     pub(crate) fn supervise(&mut self, now: Timestamp, random: &SimRandom) -> Vec<InstanceId> {
         self.follow_pool(now, random);
         self.reconcile_volumes(random);
+        self.follow_points(now, random);
         self.end_runs(now, random);
         self.apply_caps(random);
 
@@ -363,6 +367,38 @@ impl Machine {
             let is_leaving = wanted.sending.is_some_and(|sending| sending.stage != MoveStage::Copying);
             if disk.report.size < wanted.size && !is_leaving {
                 disk.report.size = wanted.size;
+                disk.note_change();
+            }
+        }
+    }
+
+    /// Takes and deletes the parts of recovery points. Now and then there is no room for one.
+    fn follow_points(&mut self, now: Timestamp, random: &SimRandom) {
+        for (id, planned) in self.plan.iter().flat_map(|plan| &plan.volumes) {
+            let Some(disk) = self.disks.get_mut(id).filter(|disk| !disk.is_deleted()) else { continue };
+            let before = disk.report.clone();
+            let report = &mut disk.report;
+            report.snapshots.retain(|snapshot| !planned.points.dropped.contains(&snapshot.number));
+
+            if let Some(wanted) = &planned.points.wanted
+                && report.snapshots.iter().all(|snapshot| snapshot.point != Some(wanted.at))
+                && report.point_failure.as_ref().is_none_or(|failure| failure.point != wanted.at)
+            {
+                if random.percent(10) {
+                    report.point_failure =
+                        Some(PointFailure { point: wanted.at, error: "no room".to_owned() });
+                } else {
+                    report.snapshots.push(Snapshot {
+                        number: report.sequence as u32 + 1,
+                        at: now,
+                        before_release: wanted.before_release,
+                        point: Some(wanted.at),
+                        size: ByteSize::default(),
+                        pause: DurationMs::default(),
+                    });
+                }
+            }
+            if disk.report != before {
                 disk.note_change();
             }
         }

@@ -80,6 +80,7 @@ pub fn volume_plan() -> VolumePlan {
         sending: None,
         receiving: None,
         replication: None,
+        points: Default::default(),
         keeps_backup_base: true,
         writer: None,
         sharers: Vec::new(),

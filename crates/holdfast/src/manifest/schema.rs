@@ -4,7 +4,7 @@
 
 use holdfast_manifest::{
     DATABASE_MEMORY, DATABASE_PROCESS_KEYS, DATABASE_SIZE, DATABASE_VOLUME_KEYS, NOT_INHERITED,
-    NOT_PER_ENVIRONMENT, TMPFS_SIZE,
+    NOT_PER_ENVIRONMENT, TMPFS_SIZE, VOLUME_SIZE,
 };
 use holdfast_types::manifest::schema::json_schema;
 use serde_json::{Map, Value, json};
@@ -43,6 +43,13 @@ pub fn file_schema() -> Value {
         let forms = json!([{ "type": "string" }, { "const": false }]);
         task.insert("volumes_from".to_owned(), json!({ "description": description, "anyOf": forms }));
     }
+
+    let volume = &mut keys["volumes"]["items"];
+    volume["required"] = json!(["name"]);
+    volume["properties"]["size"]["description"] = json!(format!(
+        "The volume's size; absent means that it starts at {VOLUME_SIZE} and grows by itself. A volume that is larger \
+         already stays so."
+    ));
 
     keys["databases"] = databases_schema(keys);
     keys["environments"] = environments_schema(keys);
@@ -94,8 +101,9 @@ fn databases_schema(keys: &mut Value) -> Value {
         json!("An image with that version of PostgreSQL; absent means the official one.");
     database_keys["memory"]["description"] =
         json!(format!("The memory cap, which its settings follow; absent means {DATABASE_MEMORY}."));
-    database_keys["size"]["description"] =
-        json!(format!("The size of data and WAL together; absent means {DATABASE_SIZE}."));
+    database_keys["size"]["description"] = json!(format!(
+        "The size of data and WAL together; absent means that it starts at {DATABASE_SIZE} and grows by itself."
+    ));
     database_keys["settings"]["additionalProperties"]["type"] = json!(["string", "number", "boolean"]);
     database_keys["variable"] =
         json!({ "description": "The variable with its URL; absent means `DATABASE_URL`.", "type": "string" });

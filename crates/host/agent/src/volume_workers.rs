@@ -54,6 +54,7 @@ pub(crate) async fn run(volumes: Arc<Volumes>) {
                 tokio::select! {
                     () = run_worker(Arc::clone(&volume), &volumes) => {}
                     () = volume_moves::follow_up(&volume) => {}
+                    () = volume_jobs::env_points::run(&volume, &volumes, &Postgres) => {}
                     () = Box::pin(databases::pair::run(&volume)) => {}
                 }
                 volume

@@ -15,6 +15,7 @@ const RESIZE: u32 = 0x5000_9403;
 const SYNC: u32 = 0x9408;
 const SUBVOL_CREATE: u32 = 0x5000_940E;
 const SNAP_DESTROY: u32 = 0x5000_940F;
+const DEFRAG_RANGE: u32 = 0x4030_9410;
 const TREE_SEARCH_V2: u32 = 0xC070_9411;
 const INO_LOOKUP: u32 = 0xD000_9412;
 const SNAP_CREATE_V2: u32 = 0x5000_9417;
@@ -155,16 +156,7 @@ pub(crate) fn sysfs_dir(root: &File) -> io::Result<PathBuf> {
 /// The bytes of a NOCOW file that are overwritten in place: those written since its subvolume's last snapshot. All
 /// others need new room once, even if that snapshot is deleted.
 pub(crate) fn bytes_in_place(file: &File) -> io::Result<u64> {
-    let mut lookup = [0; 4096];
-    put(&mut lookup, 8, FIRST_FREE_OBJECT.to_ne_bytes());
-    // SAFETY: the kernel reads and writes one `btrfs_ioctl_ino_lookup_args`.
-    unsafe { sys::ioctl(file, INO_LOOKUP, &mut lookup) }?;
-    let subvolume = u64::from_ne_bytes(field(&lookup, 0));
-
-    let mut last_snapshot = 0;
-    let root_items = Search { tree: ROOT_TREE, object: subvolume, kind: ROOT_ITEM, since: 0 };
-    root_items.run(file, |_, item| last_snapshot = number_at(item, 200))?;
-
+    let last_snapshot = last_snapshot(file)?;
     let mut bytes = 0;
     let inode = file.metadata()?.ino();
     let extents = Search { tree: OWN_TREE, object: inode, kind: EXTENT_DATA, since: last_snapshot };
@@ -180,6 +172,44 @@ pub(crate) fn bytes_in_place(file: &File) -> io::Result<u64> {
         }
     })?;
     Ok(bytes)
+}
+
+/// Writes about `limit` bytes of a NOCOW file again that are older than its subvolume's last snapshot, so that they are
+/// overwritten in place from then on. The content stays the same, and the file may be in use.
+pub(crate) fn rewrite_old_extents(file: &File, limit: u64) -> io::Result<()> {
+    /// Without this flag, defragmenting skips large extents. A NOCOW file is never compressed.
+    const COMPRESS: u64 = 1;
+
+    let last_snapshot = last_snapshot(file)?;
+    let mut extents = Extents::of(file)?;
+    let mut bytes = 0;
+    while bytes < limit
+        && let Some(Extent { range, source }) = extents.next_extent()?
+    {
+        if source.generation <= last_snapshot {
+            let length = range.end - range.start;
+            let mut arguments = [0; 48];
+            put(&mut arguments, 0, [range.start, length, COMPRESS].map(u64::to_ne_bytes).as_flattened());
+            // SAFETY: the kernel reads one `btrfs_ioctl_defrag_range_args`.
+            unsafe { sys::ioctl(file, DEFRAG_RANGE, &mut arguments) }?;
+            bytes += length;
+        }
+    }
+    file.sync_all()
+}
+
+/// The transaction of the last snapshot of a file's subvolume.
+fn last_snapshot(file: &File) -> io::Result<u64> {
+    let mut lookup = [0; 4096];
+    put(&mut lookup, 8, FIRST_FREE_OBJECT.to_ne_bytes());
+    // SAFETY: the kernel reads and writes one `btrfs_ioctl_ino_lookup_args`.
+    unsafe { sys::ioctl(file, INO_LOOKUP, &mut lookup) }?;
+    let subvolume = u64::from_ne_bytes(field(&lookup, 0));
+
+    let mut transaction = 0;
+    let root_items = Search { tree: ROOT_TREE, object: subvolume, kind: ROOT_ITEM, since: 0 };
+    root_items.run(file, |_, item| transaction = number_at(item, 200))?;
+    Ok(transaction)
 }
 
 /// Reads a 64-bit field of an item of a tree.

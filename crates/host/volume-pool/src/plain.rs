@@ -9,7 +9,6 @@ use crate::{
     ext4,
     guest_mark::{is_marked, mark},
     layout::{DATA, Entry, IMAGE, Image},
-    limits,
     loop_device::LoopDevice,
     pool::{Pool, allocate},
     sys,
@@ -212,12 +211,13 @@ impl Pool {
 
     /// Makes a plain image longer, unless that would take the last of the host's disk.
     pub(crate) fn extend_plain(&self, file: &File, path: &Path, size: u64) -> Result<(), Error> {
-        let _no_other_growth = self.ledger.lock();
         let length = sys::length(path)?;
-        let host = rustix::fs::fstatvfs(file).context("inspect", path)?;
-        let floor = limits::HOST_FLOOR.bytes().min(host.f_blocks * host.f_frsize / 10);
-        let available = ByteSize::from_bytes((host.f_bavail * host.f_frsize).saturating_sub(floor));
         let needed = ByteSize::from_bytes(size.saturating_sub(length));
+        self.make_room_on_host(needed.bytes())?;
+
+        let _no_other_growth = self.ledger.lock();
+        let host = self.host_space()?;
+        let available = ByteSize::from_bytes(host.free.saturating_sub(host.floor()));
         if needed > available {
             return Err(Error::NoRoom { needed, available });
         }

@@ -7,6 +7,7 @@ use crate::{
     layout::{Entry, GROWN_IMAGE, Image, Layout},
     ledger::Ledger,
     loop_device::{self, LoopDevice, Role},
+    points::Points,
     sys,
 };
 use holdfast_types::VolumeId;
@@ -40,6 +41,8 @@ pub struct Pool {
     pub(crate) last_room: AtomicU64,
     /// The usage of databases from before a snapshot that is under way, during which their volumes hold a copy of the WAL.
     pub(crate) usage_before_snapshot: Mutex<BTreeMap<VolumeId, ext4::Usage>>,
+    /// Never held while the disk is used.
+    pub(crate) points: Mutex<Points>,
     /// What an earlier process left half done is cleaned up.
     is_recovered: AtomicBool,
     locked: Mutex<BTreeSet<Image>>,
@@ -67,6 +70,7 @@ impl Pool {
             ledger: Mutex::default(),
             last_room: AtomicU64::new(0),
             usage_before_snapshot: Mutex::default(),
+            points: Mutex::default(),
             is_recovered: AtomicBool::new(false),
             locked: Mutex::default(),
             unlocked: Condvar::new(),

@@ -15,7 +15,8 @@
 //! another program, the next measurement grows the pool.
 //!
 //! The base of a backup keeps the sum where its snapshot has put it, and the next backup needs that much again. So the
-//! room that is reported leaves bases alone, and they are removed only for a request that would be refused.
+//! room that is reported leaves bases alone, and they are removed only for a request that would be refused. After
+//! them go the [recovery points](crate::points), whose room is reported as free.
 //!
 //! The file shrinks from its end. Moving a chunk from there costs as much as a snapshot of every volume: btrfs then
 //! overwrites none of their blocks in place any more. So it is moved only if that fits in what remains.
@@ -29,7 +30,7 @@ use crate::{
     pool::Pool,
     sys,
 };
-use holdfast_types::ByteSize;
+use holdfast_types::{ByteSize, VolumeId};
 use std::{
     fs::{self, File},
     io,
@@ -52,6 +53,20 @@ struct Budget {
     limit: u64,
 }
 
+/// The disk that the pool's file is on, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HostSpace {
+    pub(crate) free: u64,
+    total: u64,
+}
+
+impl HostSpace {
+    /// The free space that volumes leave to the host.
+    pub(crate) fn floor(self) -> u64 {
+        limits::HOST_FLOOR.bytes().min(self.total / 10)
+    }
+}
+
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         let mut ledger = self.0.ledger.lock();
@@ -63,7 +78,7 @@ impl Drop for Reservation<'_> {
 
 impl Budget {
     fn new(need: u64, capacity: u64, file: u64, host_free: u64, host_total: u64) -> Self {
-        let floor = limits::HOST_FLOOR.bytes().min(host_total / 10);
+        let floor = HostSpace { free: host_free, total: host_total }.floor();
         let limit = file + host_free.saturating_sub(floor);
         let limit = limit - limit % limits::POOL_STEP.bytes();
         let limit = if limit < limits::POOL_MIN.bytes() { 0 } else { limit.max(capacity) };
@@ -104,7 +119,9 @@ impl Pool {
         if let Some(mut ledger) = self.ledger.try_lock_for(Duration::from_millis(100)) {
             let root = self.attach(&mut ledger)?;
             let budget = self.budget(&mut ledger, root.as_ref())?;
-            self.last_room.store(budget.room(), Ordering::Relaxed);
+            let without_points =
+                Budget { need: budget.need.saturating_sub(self.held_by_points()?), ..budget };
+            self.last_room.store(without_points.room(), Ordering::Relaxed);
             // Beside an operation, or before the cleaner is done, the measurement is too high.
             let is_exact = ledger.measured.is_some() && !ledger.has_reservations();
             if is_exact
@@ -175,16 +192,28 @@ impl Pool {
     /// Reserves space for `bytes` of images, and creates or grows the pool if needed. Returns the reservation and the
     /// pool's root directory.
     pub(crate) fn reserve(&self, bytes: u64) -> Result<(Reservation<'_>, File), Error> {
-        match self.try_reserve(bytes) {
-            Err(Error::NoRoom { .. }) if self.remove_backup_bases()? => self.try_reserve(bytes),
+        self.reserve_for_snapshots(bytes, &[])
+    }
+
+    /// [`Self::reserve`] for snapshots of these volumes.
+    pub(crate) fn reserve_for_snapshots(
+        &self,
+        bytes: u64,
+        volumes: &[VolumeId],
+    ) -> Result<(Reservation<'_>, File), Error> {
+        match self.try_reserve(bytes, 0) {
+            Err(Error::NoRoom { .. }) => {
+                self.remove_backup_bases()?;
+                self.reserve_in_place_of_points(bytes, 0, volumes)
+            }
             reserved => reserved,
         }
     }
 
-    /// Removes the bases of all volumes, and returns whether there was one. It needs no lock of a volume, because those
-    /// who use a base expect that it vanishes.
-    fn remove_backup_bases(&self) -> Result<bool, Error> {
-        let Some(root) = self.root()? else { return Ok(false) };
+    /// Removes the bases of all volumes. It needs no lock of a volume, because those who use a base expect that it
+    /// vanishes.
+    fn remove_backup_bases(&self) -> Result<(), Error> {
+        let Some(root) = self.root()? else { return Ok(()) };
         let mut bases = self.layout.entries()?;
         bases.retain(|entry| matches!(entry, Entry::BackupBase(..)));
         for base in &bases {
@@ -192,10 +221,11 @@ impl Pool {
             self.remove(&root, *base)?;
         }
         self.ledger.lock().forget_measurement();
-        Ok(!bases.is_empty())
+        Ok(())
     }
 
-    fn try_reserve(&self, bytes: u64) -> Result<(Reservation<'_>, File), Error> {
+    /// Reserves space for `bytes` of images, provided that the pool could then still grow by `spare` bytes.
+    pub(crate) fn try_reserve(&self, bytes: u64, spare: u64) -> Result<(Reservation<'_>, File), Error> {
         let mut ledger = self.ledger.lock();
         let root = self.attach(&mut ledger)?;
         let path = self.layout.root();
@@ -225,8 +255,8 @@ impl Pool {
         }
 
         let size = budget.size_for(wanted);
-        if size > budget.limit {
-            return Err(no_room(bytes, budget.room()));
+        if size + spare > budget.limit {
+            return Err(no_room(bytes.saturating_add(spare), budget.room()));
         }
         let grown = match &root {
             Some(_) if size <= budget.capacity => Ok(()),
@@ -257,12 +287,15 @@ impl Pool {
         Ok((Reservation(self, with_metadata(bytes)), root))
     }
 
-    /// Calculates how much space the pool needs, has, and may grow to. `root` is `None` if the pool does not exist yet.
-    fn budget(&self, ledger: &mut Ledger, root: Option<&File>) -> Result<Budget, Error> {
+    pub(crate) fn host_space(&self) -> Result<HostSpace, Error> {
         let dir = self.layout.nearest_existing_dir();
         let host = rustix::fs::statvfs(dir).context("inspect", dir)?;
-        let free = host.f_bavail * host.f_frsize;
-        let total = host.f_blocks * host.f_frsize;
+        Ok(HostSpace { free: host.f_bavail * host.f_frsize, total: host.f_blocks * host.f_frsize })
+    }
+
+    /// Calculates how much space the pool needs, has, and may grow to. `root` is `None` if the pool does not exist yet.
+    fn budget(&self, ledger: &mut Ledger, root: Option<&File>) -> Result<Budget, Error> {
+        let HostSpace { free, total } = self.host_space()?;
         let extra_need = limits::POOL_SLACK.bytes() + ledger.reserved;
         let Some(root) = root else {
             let capacity = 0;
@@ -309,7 +342,7 @@ impl Pool {
 }
 
 /// Wakes the cleaner, and returns whether deleted subvolumes have given back all their room.
-fn is_clean(root: &File) -> io::Result<bool> {
+pub(crate) fn is_clean(root: &File) -> io::Result<bool> {
     btrfs::wake_cleaner(root)?;
     Ok(!btrfs::is_cleaning(root)?)
 }

@@ -30,6 +30,12 @@ pub struct SnapshotStats {
     pub reserved: ByteSize,
 }
 
+/// A volume that the host has mounted, with its top directory.
+pub(crate) struct Mounted {
+    id: VolumeId,
+    dir: File,
+}
+
 /// A process that thaws a volume if this one dies, or drops the guard without dismissing it.
 struct ThawGuard(Child);
 
@@ -161,64 +167,110 @@ impl Pool {
             return Ok(SnapshotStats { pause, reserved });
         }
 
-        // If the WAL has a separate image, it is copied into the volume for the snapshot, so both must be mounted.
-        let has_wal = self.is_plain(Image::Wal(id));
-        if has_wal {
-            self.mount_locked(id.into())?;
-            self.mount_locked(Image::Wal(id))?;
-        }
-
-        let path = self.layout.subvolume(entry);
-        let source = sys::open(&self.layout.subvolume(Entry::Ready(id.into())))?;
-        let create = || btrfs::snapshot(&source, root, &entry.to_string(), access).context("create", &path);
-        let Some(dir) = self.mounted_dir(id.into())? else {
+        let Some(volume) = self.flush_for_snapshot(id)? else {
             // A volume that is not attached has no writers to pause.
             let (_reservation, reserved) = self.reserve_snapshot(id)?;
-            create()?;
+            self.create_snapshot(root, id, entry, access)?;
             return Ok(SnapshotStats { pause: Duration::ZERO, reserved });
         };
-
-        let mount_point = self.layout.mount_point(id.into());
-        if let Some(text) = ext4::errors(&dir, &mount_point)? {
-            return Err(Error::Damaged(text));
-        }
-        rustix::fs::syncfs(&dir).context("sync", &mount_point)?;
         let (reservation, reserved) = self.reserve_snapshot(id)?;
 
         // Before a backup, discard the free blocks, so that deleted data is not uploaded.
         let is_for_backup = entry == Entry::Snapshot(id, Snapshot::Backup);
-        if is_for_backup && let Err(error) = ext4::trim(&dir) {
+        if is_for_backup && let Err(error) = ext4::trim(&volume.dir) {
             tracing::warn!(%error, volume = %id, "cannot trim; the backup may include deleted data");
         }
 
         // Flush once more right before the freeze, so that writers are paused for as short a time as possible.
-        rustix::fs::syncfs(&dir).context("sync", &mount_point)?;
-        let pause = if has_wal {
-            let is_for_move = matches!(entry, Entry::Snapshot(_, Snapshot::Round(_)));
-            let segments = if is_for_move { Segments::Retained } else { Segments::ForRecovery };
-            self.with_wal(id, segments, || self.while_frozen(id.into(), &dir, create).map(drop))?
-        } else {
-            self.while_frozen(id.into(), &dir, create)?
-        };
+        self.flush(&volume)?;
+        let is_for_move = matches!(entry, Entry::Snapshot(_, Snapshot::Round(_)));
+        let segments = if is_for_move { Segments::Retained } else { Segments::ForRecovery };
+        let pause =
+            self.while_all_frozen(&[volume], segments, &|| self.create_snapshot(root, id, entry, access))?;
         drop(reservation);
 
-        // The snapshot also holds the data that was written since the reservation. Reserving zero bytes grows the pool
-        // to cover that data.
-        if let Err(error) = self.reserve(0) {
-            tracing::warn!(%error, volume = %id, "a snapshot used more space than reserved");
-        }
+        self.cover_late_writes();
         Ok(SnapshotStats { pause, reserved })
     }
 
+    /// Checks and flushes a volume in the pool. Returns `None` if it is not attached, and so has no writers.
+    pub(crate) fn flush_for_snapshot(&self, id: VolumeId) -> Result<Option<Mounted>, Error> {
+        // If the WAL has a separate image, it is copied into the volume for the snapshot, so both must be mounted.
+        if self.is_plain(Image::Wal(id)) {
+            self.mount_locked(id.into())?;
+            self.mount_locked(Image::Wal(id))?;
+        }
+
+        let Some(dir) = self.mounted_dir(id.into())? else { return Ok(None) };
+        if let Some(text) = ext4::errors(&dir, &self.layout.mount_point(id.into()))? {
+            return Err(Error::Damaged(text));
+        }
+        let volume = Mounted { id, dir };
+        self.flush(&volume)?;
+        Ok(Some(volume))
+    }
+
+    pub(crate) fn flush(&self, volume: &Mounted) -> Result<(), Error> {
+        rustix::fs::syncfs(&volume.dir).context("sync", &self.layout.mount_point(volume.id.into()))
+    }
+
+    /// Freezes volumes in their order, each database with its WAL, and runs `action`. Returns how long the writers of the
+    /// first one had to wait.
+    pub(crate) fn while_all_frozen(
+        &self,
+        volumes: &[Mounted],
+        segments: Segments,
+        action: &dyn Fn() -> Result<(), Error>,
+    ) -> Result<Duration, Error> {
+        let Some((Mounted { id, dir }, others)) = volumes.split_first() else {
+            return action().map(|()| Duration::ZERO);
+        };
+        let rest = || self.while_all_frozen(others, segments, action).map(drop);
+        if self.is_plain(Image::Wal(*id)) {
+            self.with_wal(*id, segments, || self.while_frozen(Image::Volume(*id), dir, rest).map(drop))
+        } else {
+            self.while_frozen(Image::Volume(*id), dir, rest)
+        }
+    }
+
+    pub(crate) fn create_snapshot(
+        &self,
+        root: &File,
+        id: VolumeId,
+        entry: Entry,
+        access: Access,
+    ) -> Result<(), Error> {
+        let source = sys::open(&self.layout.subvolume(Entry::Ready(id.into())))?;
+        btrfs::snapshot(&source, root, &entry.to_string(), access)
+            .context("create", &self.layout.subvolume(entry))
+    }
+
+    /// A snapshot also holds the data that was written since its reservation. Reserving zero bytes grows the pool to
+    /// cover that data.
+    pub(crate) fn cover_late_writes(&self) {
+        if let Err(error) = self.reserve(0) {
+            tracing::warn!(%error, "a snapshot used more space than reserved");
+        }
+    }
+
     pub(crate) fn reserve_snapshot(&self, id: VolumeId) -> Result<(Reservation<'_>, ByteSize), Error> {
+        let bytes = self.bytes_in_place(id)?;
+        let (room, _) = self.reserve_for_snapshots(bytes + self.wal_bytes(id), &[id])?;
+        Ok((room, ByteSize::from_bytes(bytes)))
+    }
+
+    /// What a volume has written since its last snapshot. After the next one, that needs room again.
+    pub(crate) fn bytes_in_place(&self, id: VolumeId) -> Result<u64, Error> {
         let path = self.image_path(id);
-        let bytes = btrfs::bytes_in_place(&sys::open(&path)?).context("measure", &path)?;
-        let wal_bytes = match rustix::fs::statvfs(self.data_dir(Image::Wal(id))) {
+        btrfs::bytes_in_place(&sys::open(&path)?).context("measure", &path)
+    }
+
+    /// The most WAL that is copied into a volume for its snapshot.
+    pub(crate) fn wal_bytes(&self, id: VolumeId) -> u64 {
+        match rustix::fs::statvfs(self.data_dir(Image::Wal(id))) {
             Ok(space) => (space.f_blocks - space.f_bfree) * space.f_frsize,
             Err(_) => 0,
-        };
-        let (room, _) = self.reserve(bytes + wal_bytes)?;
-        Ok((room, ByteSize::from_bytes(bytes)))
+        }
     }
 }
 

@@ -81,9 +81,10 @@ fn generate_login(root: &mut Value<'_>, name: &Name, at: &Range<usize>) {
 }
 
 fn take_volume<'a>(name: &Name, database: &mut Value<'a>, at: &Range<usize>) -> Value<'a> {
-    let defaults =
-        [("name", name.as_str()), ("process", name.as_str()), ("path", VOLUME_PATH), ("size", DATABASE_SIZE)];
-    part(database, at, &defaults, &DATABASE_VOLUME_KEYS)
+    let defaults = [("name", name.as_str()), ("process", name.as_str()), ("path", VOLUME_PATH)];
+    let mut volume = part(database, at, &defaults, &DATABASE_VOLUME_KEYS);
+    crate::volume_sizes::expand(&mut volume, DATABASE_SIZE);
+    volume
 }
 
 fn into_process<'a>(name: &Name, mut database: Value<'a>, at: &Range<usize>, source: &str) -> Value<'a> {

@@ -19,6 +19,7 @@ mod pasted;
 mod settings_file;
 mod spans;
 mod tree;
+mod volume_sizes;
 
 pub use build::{Build, BuildSecret, Builds, LOCAL};
 pub use compose::{at_origins, deployed, deployed_image, deployed_release};
@@ -28,3 +29,4 @@ pub use expand::{NOT_INHERITED, NOT_PER_ENVIRONMENT, ReadFile, SourceError, TMPF
 pub use parse::{Target, absolute_reference, parse};
 pub use pasted::{parse_pasted, to_text};
 pub use settings_file::SettingsFile;
+pub use volume_sizes::VOLUME_SIZE;

@@ -91,6 +91,9 @@ pub struct DatabaseRestoreRequest {
     /// The id of the base backup to begin with, or a prefix of it; absent means the best one. It excludes `at`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
+    /// The number of a release: the copy is made from the recovery point before it. It excludes `at` and `backup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before_release: Option<u32>,
     /// The name or id of the copy's node; absent means that of the database, if it is online.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,

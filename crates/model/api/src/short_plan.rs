@@ -178,7 +178,11 @@ impl Subject<'_> {
     /// The first line summarizes the essential fields. Every other field gets a line of its own.
     fn describe_new(&self, mut fields: Vec<Field<'_>>) -> Vec<String> {
         // The image or the size comes first.
-        fields.sort_by_key(|field| if matches!(field.key, "image" | "size") { 0 } else { 1 });
+        fields.sort_by_key(|field| match field.key {
+            "image" | "size" => 0,
+            "grows" => 1,
+            _ => 2,
+        });
         let is_database = fields.iter().any(|field| field.key == "database.version");
 
         let mut essentials = Vec::new();
@@ -195,6 +199,7 @@ impl Subject<'_> {
                 (_, "replicas") => essentials.push(format!("{value} instances")),
                 (Kind::Route, "process") => essentials.push(format!("to {value}")),
                 (Kind::Volume, "size") => essentials.push(value.to_owned()),
+                (Kind::Volume, "grows") => essentials.push("grows as needed".to_owned()),
                 (Kind::Volume, "process") => essentials.push(format!("for {value}")),
                 (Kind::Volume, "path") => essentials.push(format!("at {value}")),
                 (_, key) if key == "port" || (key.starts_with("ports.") && key.ends_with(".port")) => {

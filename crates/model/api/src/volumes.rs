@@ -55,6 +55,9 @@ pub struct VolumeRow {
     pub created: Timestamp,
     /// The size that was asked for.
     pub size: ByteSize,
+    /// Whether it grows by itself, because its manifest states no size.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub grows: bool,
     /// What its files take; absent while its node does not report it.
     pub used: Option<ByteSize>,
     /// The space that can still be written to the volume.
@@ -313,6 +316,9 @@ pub struct VolumeRestoreRequest {
     /// The number of one of its snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<u32>,
+    /// The number of a release: its snapshot in the environment's recovery point from before that release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before_release: Option<u32>,
     /// The id of a backup, or a prefix of it. With `repository`, absent means its newest backup that was not found
     /// damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -469,10 +475,14 @@ impl VolumeRow {
 
     /// Its size, and for a database the reason why its files cannot take all of that.
     fn size_text(&self) -> String {
-        match self.database {
-            Some(_) => format!("{}, for the database and its write-ahead log", self.size),
-            None => self.size.to_string(),
+        let mut text = self.size.to_string();
+        if self.database.is_some() {
+            text += ", for the database and its write-ahead log";
         }
+        if self.grows {
+            text += "; it grows by itself";
+        }
+        text
     }
 
     fn microvm_text(&self) -> Option<&'static str> {
@@ -684,6 +694,7 @@ impl Listed for Snapshot {
     const COLUMNS: &'static [Column<Self>] = &[
         ("Snapshot", |snapshot, _| Cell::text(snapshot.number)),
         ("Taken", |snapshot, _| Cell::Time(snapshot.at)),
+        ("Kind", |snapshot, _| Cell::text(snapshot.kind())),
         ("Before release", |snapshot, _| Cell::maybe(snapshot.before_release)),
         ("Reserved", |snapshot, _| Cell::text(rounded_size(snapshot.size))),
         ("Pause", |snapshot, _| Cell::text(rounded_duration(snapshot.pause))),

@@ -23,7 +23,7 @@ use crate::{
     undelete::UndeleteEvent,
     upgrades::UpgradeEvent,
     users::second_factor::SecondFactorEvent,
-    volumes::{VolumeChange, VolumeEvent, moves::MoveChange, standby::PairChange},
+    volumes::{PointChange, VolumeChange, VolumeEvent, moves::MoveChange, standby::PairChange},
     webhooks::WebhookEvent,
 };
 use holdfast_types::{
@@ -438,6 +438,10 @@ fn class_of_volume(event: &VolumeEvent) -> Class<'static> {
             PairChange::Promoted { .. } | PairChange::Abandoned { .. } | PairChange::Demoted(_) => NOTABLE,
             PairChange::Joining | PairChange::Yielded => MINOR,
             _ => MAJOR,
+        },
+        VolumeEvent::Point { change, .. } => match change {
+            PointChange::Skipped { .. } => MAJOR,
+            PointChange::Requested { .. } | PointChange::Expired { .. } => STEP,
         },
         VolumeEvent::Resized { volume, .. } => MAJOR.claims(EnvOf::Volume(*volume)),
         VolumeEvent::TaskRequested { volume, task, .. } => {

@@ -105,6 +105,36 @@ pub struct VolumePlan {
     /// Present if its database is a standby, or has or had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
+    /// Its share in the recovery points of its environment.
+    #[serde(default, skip_serializing_if = "PointsPlan::is_empty")]
+    pub points: PointsPlan,
+}
+
+/// What a node has to do with a volume for the recovery points of its environment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PointsPlan {
+    /// Present until that point is complete on all nodes, or is given up.
+    pub wanted: Option<WantedPoint>,
+    /// The numbers of the snapshots to delete, because their points are gone.
+    pub dropped: BTreeSet<u32>,
+}
+
+impl PointsPlan {
+    /// Whether there is nothing to do.
+    pub fn is_empty(&self) -> bool {
+        self.wanted.is_none() && self.dropped.is_empty()
+    }
+}
+
+/// The snapshots that one node takes for a recovery point, in one freeze.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WantedPoint {
+    /// The [`Snapshot::point`] that they get.
+    pub at: Timestamp,
+    /// The [`Snapshot::before_release`] that they get.
+    pub before_release: Option<u32>,
+    /// Their volumes, databases first.
+    pub volumes: Vec<VolumeId>,
 }
 
 /// Where a host keeps a volume. Its snapshots and backups are the same in each case.
@@ -248,6 +278,18 @@ pub struct VolumeReport {
     /// The hashes by which the copies of its moves are compared.
     #[serde(default, skip_serializing_if = "MoveHashes::is_empty")]
     pub move_hashes: MoveHashes,
+    /// The last recovery point that its node could not take, if this was the node's first volume in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point_failure: Option<PointFailure>,
+}
+
+/// A node could not take its snapshots for a recovery point.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PointFailure {
+    /// The time that names the point.
+    pub point: Timestamp,
+    /// The reason for the failure, for users.
+    pub error: String,
 }
 
 /// The copies of a volume that were read and found damaged. A proof that could not be run adds nothing to it.
@@ -351,6 +393,21 @@ impl Snapshot {
     /// Whether a user has asked for it.
     pub const fn is_manual(&self) -> bool {
         self.before_release.is_none() && self.point.is_none()
+    }
+
+    /// Whether it was taken of this volume alone, when that passed to another instance.
+    pub const fn is_of_handover(&self) -> bool {
+        self.before_release.is_some() && self.point.is_none()
+    }
+
+    /// Why it was taken, for people.
+    pub const fn kind(&self) -> &'static str {
+        match (self.point, self.before_release) {
+            (Some(_), Some(_)) => "recovery point",
+            (Some(_), None) => "daily recovery point",
+            (None, Some(_)) => "hand-over",
+            (None, None) => "manual",
+        }
     }
 }
 

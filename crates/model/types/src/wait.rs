@@ -16,6 +16,8 @@ pub enum DeployWait {
     Secrets { names: Vec<SecretKey> },
     /// No node can take a shared volume.
     Volume { volume: Name, detail: String },
+    /// Hosts are taking the recovery point of the environment's data.
+    RecoveryPoint,
     /// A task with `when = "deploy"` has not succeeded yet.
     Task { task: Name, wait: TaskWait },
     /// A process has fewer stable new instances than it should.
@@ -72,6 +74,8 @@ pub enum ProcessWait {
     Instance { instance: InstanceId, detail: String },
     /// More instances wait than are listed.
     MoreInstances { count: u32 },
+    /// The recovery point of the deploy has to be taken first.
+    RecoveryPoint,
     /// A task of the deploy has to succeed first.
     Task { task: Name },
     /// A process of its `depends_on` has to be ready first.
@@ -122,6 +126,7 @@ impl fmt::Display for DeployWait {
         match self {
             Self::Secrets { names } => write!(f, "it waits for the secrets {}", SecretKey::list(names)),
             Self::Volume { volume, detail } => write!(f, "volume {volume} cannot be created: {detail}"),
+            Self::RecoveryPoint => f.write_str("a recovery point of the data is being taken"),
             Self::Task { task, wait } => write!(f, "task {task} {wait}"),
             Self::Process { process, available, desired, waits } => {
                 write!(f, "{process} has {available} of {desired} new instances in service")?;
@@ -167,6 +172,7 @@ impl fmt::Display for ProcessWait {
             Self::MoreInstances { count } => {
                 write!(f, "there is more to report about {}", counted(*count, "other instance"))
             }
+            Self::RecoveryPoint => f.write_str("it starts after the recovery point"),
             Self::Task { task } => write!(f, "it starts when task {task} has succeeded"),
             Self::Dependency { on } => write!(f, "it starts when {on} is deployed and ready (depends_on)"),
             Self::Backoff { failures, until } => {

@@ -103,12 +103,14 @@ fn restore_of(volume: &VolumeRef, from: Source) -> Restore {
 }
 
 fn requested_source(request: &DatabaseRestoreRequest) -> Result<Source> {
-    match (request.at, &request.backup) {
-        (None, None) => Ok(Source::Default),
-        (Some(time), None) => Ok(Source::Time(time)),
-        (None, Some(id)) => Ok(Source::BackupAndWal(id.clone())),
-        (Some(_), Some(_)) => {
-            Err(refused(Code::InvalidRequest, "a time needs no other source").with_path("at"))
+    match (request.at, &request.backup, request.before_release) {
+        (None, None, None) => Ok(Source::Default),
+        (Some(time), None, None) => Ok(Source::Time(time)),
+        (None, Some(id), None) => Ok(Source::BackupAndWal(id.clone())),
+        (None, None, Some(release)) => Ok(Source::BeforeRelease(release)),
+        (Some(_), ..) => Err(refused(Code::InvalidRequest, "a time needs no other source").with_path("at")),
+        (None, Some(_), Some(_)) => {
+            Err(refused(Code::InvalidRequest, "a release needs no other source").with_path("before_release"))
         }
     }
 }
@@ -130,10 +132,11 @@ pub(crate) async fn restore_beside(
         );
     }
 
-    // By default the copy goes to the node of the original, if that has room.
+    // By default the copy goes to the node of the original, if that has room. A snapshot decides the node itself.
     let rooms = rooms(http);
     let to = match &body.to {
         Some(node_name) => Some(lookup::node_named(state, node_name)?),
+        None if body.before_release.is_some() => None,
         None if rooms.takes(state, record.node, record.size).is_ok() => Some(record.node),
         None => None,
     };

@@ -115,6 +115,7 @@ impl Control {
         let mut steps = plan::liveness(state, observed, *now);
         steps.extend(plan::alerts(state, observed, *now));
         steps.extend(plan::memory_caps(state, observed, *now));
+        steps.extend(plan::daily_points(state, observed, *now));
         steps.extend(state.envs.keys().flat_map(|env| plan::rollout(state, *env, observed, *now)));
         steps
     }

@@ -23,7 +23,7 @@ pub struct RestoreArgs {
     /// last archived commit]
     #[arg(long, value_name = "TIME")]
     at: Option<When>,
-    /// Restore to the moment before the migration of this release
+    /// Restore to the moment before the migration of this release, or to the recovery point before it
     #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
     before_release: Option<u32>,
     /// Begin with this base backup, also if it was found damaged, and replay all WAL after it
@@ -54,9 +54,11 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
             when.note_zone("--at", time);
             Some(time)
         }
-        (None, Some(release)) => Some(restore_point(&volume, release)?),
+        (None, Some(release)) => archived_time_before(&volume, release),
         (None, None) => None,
     };
+    // Without archived WAL for that moment, the release's recovery point is restored.
+    let before_release = if at.is_some() { None } else { before_release };
     let env = context.environment()?;
     let target = Target::in_env(context, env.clone(), name.to_string());
 
@@ -65,7 +67,7 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
             Some(into) => into,
             None => default_copy_name(&env)?,
         };
-        let request = DatabaseRestoreRequest { into, at, backup, to };
+        let request = DatabaseRestoreRequest { into, at, backup, before_release, to };
         return restore_as_copy(context, &target, &name, request).await;
     }
 
@@ -73,6 +75,9 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
     let mut command = format!("db restore {name} --in-place");
     if let Some(at) = at {
         command += &format!(" --at {at}");
+    }
+    if let Some(release) = before_release {
+        command += &format!(" --before-release {release}");
     }
     if let Some(backup) = &backup {
         command += &format!(" --backup {}", quoted(backup));
@@ -86,8 +91,15 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
     let mut action = Action::for_request(&command, path, &why.reason).named(&name);
     // `--backup` names a base backup. All WAL that was archived after that backup is replayed too.
     let replay_wal = backup.is_some();
-    let request =
-        VolumeRestoreRequest { at, backup, replay_wal, to, reason: why.reason, ..Default::default() };
+    let request = VolumeRestoreRequest {
+        at,
+        before_release,
+        backup,
+        replay_wal,
+        to,
+        reason: why.reason,
+        ..Default::default()
+    };
     action.body = serde_json::json!(request);
 
     let Some(event) = confirm::act(context, action, why.confirm).await? else { return Ok(()) };
@@ -112,14 +124,19 @@ fn time_text(at: Option<Timestamp>) -> String {
     at.map_or("its last archived commit".to_owned(), |at| at.to_string())
 }
 
-fn restore_point(row: &VolumeRow, release: u32) -> Result<Timestamp, Failure> {
-    if let Some(database) = &row.database
-        && let Some(point) = database.restore_points.get(&release.to_string())
-    {
-        return Ok(*point);
-    }
-    let what = format!("release {release} ran no migration, or it is too old to be remembered");
-    Err(Failure::new(Code::NotFound, what, "name a time with --at"))
+/// The moment before the migration of a release, if the database is to be restored to it from its archived WAL.
+fn archived_time_before(row: &VolumeRow, release: u32) -> Option<Timestamp> {
+    let database = row.database.as_ref()?;
+    let time = *database.restore_points.get(&release.to_string())?;
+    let is_archived = database.restorable.iter().any(|range| (range.from..=range.to).contains(&time));
+
+    // Without a recovery point to go by instead, the server says which times there are.
+    let has_point = row
+        .snapshots
+        .iter()
+        .any(|snapshot| snapshot.point.is_some() && snapshot.before_release == Some(release));
+    let may_be_archived_soon = !database.restorable.is_empty() && !has_point;
+    if is_archived || may_be_archived_soon { Some(time) } else { None }
 }
 
 /// Restores a database into a new environment, and waits until the copy accepts connections.

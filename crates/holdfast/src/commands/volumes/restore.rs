@@ -18,6 +18,9 @@ pub struct RestoreArgs {
     /// Restore this snapshot
     #[arg(long, value_name = "NUMBER", conflicts_with_all = ["backup", "repository"])]
     snapshot: Option<u32>,
+    /// Restore the volume's snapshot in the recovery point from before this release
+    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["snapshot", "backup", "repository"])]
+    before_release: Option<u32>,
     /// Restore this backup, or `latest` [default: the last proven one; of a database or a lost or damaged volume, its newest undamaged data]
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
@@ -40,13 +43,14 @@ pub struct RestoreArgs {
 /// Restores a volume from a snapshot or a backup after a confirmation, and waits until the data is restored.
 pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Failure> {
     let flags = args.flags();
-    let RestoreArgs { volume, snapshot, backup, repository, foreign, to, size, why } = args;
+    let RestoreArgs { volume, snapshot, before_release, backup, repository, foreign, to, size, why } = args;
     let target = volume.resolve(context).await?;
 
     let mut action = target.action("restore", &flags, routes::VOLUME_RESTORE, &why);
     let request = VolumeRestoreRequest {
         at: None,
         snapshot,
+        before_release,
         backup,
         replay_wal: false,
         repository,
@@ -81,6 +85,7 @@ impl RestoreArgs {
     fn flags(&self) -> String {
         let options = [
             ("snapshot", self.snapshot.map(|number| number.to_string())),
+            ("before-release", self.before_release.map(|number| number.to_string())),
             ("backup", self.backup.clone()),
             ("repository", self.repository.clone()),
             ("to", self.to.clone()),

@@ -16,6 +16,7 @@ mod background;
 mod backup;
 mod copy;
 mod database_steps;
+pub(crate) mod env_points;
 mod error;
 mod incremental;
 mod inherited_backups;

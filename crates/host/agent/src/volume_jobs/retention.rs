@@ -58,7 +58,7 @@ pub(super) fn expired_backups(
 
 /// The numbers of snapshots from before hand-overs that are too many or too old.
 pub(super) fn expired_snapshots(all: &[Snapshot], now: Timestamp) -> Vec<u32> {
-    let newest_first = all.iter().rev().filter(|snapshot| snapshot.before_release.is_some());
+    let newest_first = all.iter().rev().filter(|snapshot| snapshot.is_of_handover());
 
     let mut expired = Vec::new();
     for (newer_count, snapshot) in newest_first.enumerate() {

@@ -29,9 +29,6 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How long a command before or after a snapshot may run, unless the manifest says so.
-const SNAPSHOT_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(60);
-
 /// A snapshot, and how the commands around it have ended.
 pub(super) struct SnapshotOutcome {
     pub(super) taken: TakenSnapshot,
@@ -188,7 +185,7 @@ async fn take(volume: &Arc<Volume>, task: u64) -> Result<(), Failed> {
 }
 
 /// Deletes a snapshot. One that is gone already counts as deleted: an interrupted task runs again.
-async fn delete(volume: &Arc<Volume>, number: u32) -> Result<(), Failed> {
+pub(super) async fn delete(volume: &Arc<Volume>, number: u32) -> Result<(), Failed> {
     if number == 0 || number > volume.record().jobs.snapshots.last {
         return Err(format!("the volume has no snapshot {number}").into());
     }
@@ -229,7 +226,7 @@ async fn with_commands(
 }
 
 /// Does `work` if the `before` command succeeds. Also returns why the `after` command has failed.
-async fn between_commands<T>(
+pub(super) async fn between_commands<T>(
     volume: &Arc<Volume>,
     writer: InstanceId,
     work: impl Future<Output = Result<T, Failed>>,
@@ -293,11 +290,11 @@ pub(crate) async fn command(
 }
 
 fn command_timeout(volume: &Volume) -> DurationMs {
-    volume.plan.borrow().snapshot.timeout.unwrap_or(SNAPSHOT_COMMAND_TIMEOUT)
+    volume.plan.borrow().snapshot.timeout.unwrap_or(limits::SNAPSHOT_COMMAND_TIMEOUT)
 }
 
 /// Runs the `after` command that a previous agent did not get to.
-async fn run_pending_after(volume: &Arc<Volume>) {
+pub(super) async fn run_pending_after(volume: &Arc<Volume>) {
     let Some((writer, words)) = volume.record().jobs.snapshots.owed.clone() else { return };
     // That agent's `before` command may still run, and must not end last.
     let ended = async {

@@ -28,6 +28,8 @@ pub(crate) struct JobState {
     pub(crate) snapshots: Arc<Mutex<()>>,
     /// Notified after a hand-over's snapshot.
     pub(crate) snapshot_taken: Notify,
+    /// Notified when the pool has removed recovery points to make room.
+    pub(crate) points_removed: Notify,
     /// Whether a writer that was ready has fallen asleep. Its files are complete although no writer is ready.
     pub(crate) has_slept: AtomicBool,
     /// Held during a backup or verification. An upgrade makes backups beside the schedule.

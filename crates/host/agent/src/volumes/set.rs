@@ -12,8 +12,9 @@ use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, VolumeId,
     plan::{InstanceSpec, NodePlan, Reason},
-    volume::{Condition, NodeVolumes, Usage, VolumePlan, VolumeReport},
+    volume::{Condition, NodeVolumes, Origin, Usage, VolumePlan, VolumeReport},
 };
+use holdfast_volume_pool::RemovablePoints;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::Notify;
@@ -51,6 +52,7 @@ impl Volumes {
             room_changed: Notify::new(),
         };
         volumes.apply(None);
+        volumes.offer_points();
         volumes.measure();
         volumes
     }
@@ -81,6 +83,9 @@ impl Volumes {
             });
         }
 
+        // This comes first, because a new volume may be made from a point, and may need room.
+        self.offer_points();
+
         // Add the volumes that are new in this plan.
         let mut unreadable = BTreeMap::new();
         for (&id, planned) in &plan.volumes {
@@ -96,6 +101,30 @@ impl Volumes {
 
         self.applied.notify_one();
         self.context.reports.notify_one();
+    }
+
+    /// Tells the pool which recovery points it may remove to make room: all that are complete, and that no restore reads.
+    fn offer_points(&self) {
+        let Some(plan) = self.context.plans.borrow().clone() else { return };
+        let mut points = RemovablePoints::new();
+        for (id, planned) in &plan.volumes {
+            let Some(volume) = self.get(*id) else { continue };
+            for snapshot in &volume.record().report.snapshots {
+                if let Some(at) = snapshot.point {
+                    points.entry((at, planned.env)).or_default().push((*id, snapshot.number));
+                }
+            }
+        }
+
+        for planned in plan.volumes.values() {
+            if let Some(wanted) = &planned.points.wanted {
+                points.remove(&(wanted.at, planned.env));
+            }
+            if let Some(Origin::Snapshot { volume, number }) = planned.origin {
+                points.retain(|_, parts| !parts.contains(&(volume, number)));
+            }
+        }
+        self.context.pool.set_removable_points(points);
     }
 
     fn add(&self, id: VolumeId, plan: &VolumePlan) -> Result<(), RecordError> {
@@ -227,11 +256,12 @@ impl Volumes {
         }
     }
 
-    /// Returns the room of what was deleted to the host.
+    /// Returns the room of what was deleted to the host, and that of recovery points if the host needs it.
     async fn shrink_pool(&self) {
         loop {
             let context = Arc::clone(&self.context);
-            let has_shrunk = blocking(move || context.pool.shrink()).await.unwrap_or_else(|error| {
+            let step = blocking(move || Ok(context.pool.shrink()? || context.pool.yield_to_host()?));
+            let has_shrunk = step.await.unwrap_or_else(|error: holdfast_volume_pool::Error| {
                 tracing::warn!(%error, "cannot shrink the pool of volumes");
                 false
             });
@@ -244,6 +274,9 @@ impl Volumes {
     /// Measures the usage of each volume and the room that is left in the pool.
     fn measure(&self) {
         let pool = &self.context.pool;
+        if pool.take_has_removed_points() {
+            self.planned().for_each(|volume| volume.jobs.points_removed.notify_one());
+        }
 
         // Measure the volumes before the room. A volume that is created in between is then counted twice, which is safer
         // than missing it.

@@ -1,6 +1,6 @@
 //! The part of a volume's record that lets the next agent finish an interrupted snapshot.
 
-use holdfast_types::InstanceId;
+use holdfast_types::{InstanceId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// What snapshots must remember.
@@ -23,4 +23,28 @@ pub(crate) struct State {
 pub(crate) enum Purpose {
     Task(u64),
     BeforeRelease(u32),
+    /// It is a part of a recovery point of its environment.
+    Point {
+        at: Timestamp,
+        before_release: Option<u32>,
+    },
+}
+
+impl Purpose {
+    /// The `before_release` of its snapshot.
+    pub(super) const fn before_release(self) -> Option<u32> {
+        match self {
+            Self::Task(_) => None,
+            Self::BeforeRelease(release) => Some(release),
+            Self::Point { before_release, .. } => before_release,
+        }
+    }
+
+    /// The `point` of its snapshot.
+    pub(super) const fn point(self) -> Option<Timestamp> {
+        match self {
+            Self::Point { at, .. } => Some(at),
+            Self::Task(_) | Self::BeforeRelease(_) => None,
+        }
+    }
 }

@@ -68,13 +68,15 @@ pub(crate) async fn begin(volume: &Arc<Volume>, purpose: Purpose) -> Result<u32,
 
 /// Adds the snapshot that was begun last to the report.
 pub(crate) fn add(record: &mut Record, number: u32, taken: &TakenSnapshot) {
-    let before_release = match record.jobs.snapshots.unfinished.take() {
-        Some(Purpose::BeforeRelease(release)) => Some(release),
-        _ => None,
-    };
-    let size = taken.pool.reserved;
-    let pause = millis(taken.pool.pause);
-    record.report.snapshots.push(Snapshot { number, at: taken.at, before_release, point: None, size, pause });
+    let purpose = record.jobs.snapshots.unfinished.take();
+    record.report.snapshots.push(Snapshot {
+        number,
+        at: taken.at,
+        before_release: purpose.and_then(Purpose::before_release),
+        point: purpose.and_then(Purpose::point),
+        size: taken.pool.reserved,
+        pause: millis(taken.pool.pause),
+    });
 }
 
 /// Takes a snapshot in the pool, while a guest that has the volume is frozen.
@@ -91,6 +93,31 @@ pub(crate) async fn freeze(
         pool.pause = began.elapsed();
     }
     Ok(TakenSnapshot { at, pool })
+}
+
+/// Takes the numbered snapshots of several volumes in one freeze, also in the guests that have them.
+pub(crate) async fn freeze_together(
+    parts: &[(Arc<Volume>, u32)],
+) -> Result<Vec<TakenSnapshot>, SnapshotError> {
+    let Some((first, _)) = parts.first() else { return Ok(Vec::new()) };
+    let at = SystemClock.now();
+    let mut frozen = Vec::new();
+    for (volume, _) in parts {
+        frozen.push(volume.freeze_in_guest().await?);
+    }
+
+    let began = std::time::Instant::now();
+    let in_pool: Vec<_> = parts.iter().map(|(volume, number)| (volume.id, *number)).collect();
+    let all = first.run_blocking(move |volume| volume.context.pool.snapshot_point(&in_pool)).await?;
+
+    let mut taken = Vec::new();
+    for (mut pool, guest) in all.into_iter().zip(frozen) {
+        if guest.is_some() {
+            pool.pause = began.elapsed();
+        }
+        taken.push(TakenSnapshot { at, pool });
+    }
+    Ok(taken)
 }
 
 /// Makes the report list the snapshots that the pool has.
@@ -130,19 +157,14 @@ fn adopt(record: &mut Record, in_pool: &[(u32, Timestamp)]) {
 
         // `unfinished` holds the purpose of the interrupted snapshot, and only the newest number can be that snapshot.
         let purpose = if number == bookkeeping.last { unfinished } else { None };
-        let mut before_release = None;
-        match purpose {
-            Some(Purpose::Task(task)) => {
-                report.results.insert(task, TaskResult::Snapshot(number));
-            }
-            Some(Purpose::BeforeRelease(release)) => before_release = Some(release),
-            None => {}
+        if let Some(Purpose::Task(task)) = purpose {
+            report.results.insert(task, TaskResult::Snapshot(number));
         }
         report.snapshots.push(Snapshot {
             number,
             at,
-            before_release,
-            point: None,
+            before_release: purpose.and_then(Purpose::before_release),
+            point: purpose.and_then(Purpose::point),
             size: report.size,
             pause: DurationMs::default(),
         });
@@ -178,6 +200,10 @@ mod tests {
         assert_eq!(listed(&record), [(2, None), (3, None)]);
         assert_eq!(record.report.results, [(7, TaskResult::Snapshot(3))].into());
         assert_eq!(listed(&recovered(Purpose::BeforeRelease(9), &[3])), [(3, Some(9))]);
+
+        let at = Timestamp::from_ms(5);
+        let record = recovered(Purpose::Point { at, before_release: None }, &[3]);
+        assert_eq!(record.report.snapshots[0].point, Some(at));
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Reservations, on hosts whose disks are really full.
 
 use super::*;
+use holdfast_types::{EnvId, Timestamp};
+use holdfast_volume_pool::RemovablePoints;
 use std::{io::ErrorKind, os::unix::fs::MetadataExt};
 
 /// Writes until there is no room, and returns the number of blocks.
@@ -191,4 +193,56 @@ fn base_of_backups_gives_way_when_room_is_short() {
     assert!(host.run("ls disk/pool/mnt").contains("base"));
     pool.snapshot(A, Snapshot::Backup).unwrap();
     assert_eq!(pool.backup_changes(A).unwrap(), None);
+}
+
+#[test]
+fn points_give_way_whole_and_oldest_first() {
+    let host = Host::with_disk(720);
+    let pool = host.open();
+    pool.create(A, ByteSize::from_mib(96)).unwrap();
+    pool.create(B, SMALL).unwrap();
+    let file = pool.mount(A).unwrap().join("file");
+    let other = pool.mount(B).unwrap();
+    let blocks = fill(&file);
+    let room_without_points = pool.room().unwrap().bytes();
+
+    let mut points = RemovablePoints::new();
+    for number in 1..=2 {
+        overwrite(&file, 0..blocks, number as u8);
+        write_synced(&other, "version", &number.to_string());
+        let parts = vec![(A, number), (B, number)];
+        pool.snapshot_point(&parts).unwrap();
+        points.insert((Timestamp::from_ms(number.into()), EnvId::from_u128(1)), parts);
+    }
+    assert!(!was_frozen(&other));
+    assert_eq!(read(&pool.mount_snapshot(B, 1).unwrap().unwrap(), "version"), "1");
+    pool.delete(Image::Copy(B)).unwrap();
+
+    let room_beside_points = pool.room().unwrap().bytes();
+    pool.set_removable_points(points);
+    let room = pool.room().unwrap().bytes();
+    assert!(room.abs_diff(room_without_points) < 32 * MIB, "{room} of {room_without_points}");
+    let kept = || [A, B].map(|id| pool.snapshots(id).unwrap());
+
+    // What would not fit without the points leaves them alone.
+    let large = VolumeId::from_u128(3);
+    let refused = pool.create(large, ByteSize::from_bytes(2 * room));
+    assert!(matches!(refused, Err(Error::NoRoom { .. })), "{refused:?}");
+    assert_eq!((kept(), pool.take_has_removed_points()), ([vec![1, 2], vec![1, 2]], false));
+
+    pool.create(large, ByteSize::from_bytes(room_beside_points + 32 * MIB)).unwrap();
+    assert_eq!((kept(), pool.take_has_removed_points()), ([vec![2], vec![2]], true));
+
+    // The last point holds no data of its own, but each of its blocks would need room at its next write.
+    pool.grow(large, ByteSize::from_bytes(room_without_points - 16 * MIB)).unwrap();
+    assert_eq!(kept(), [Vec::<u32>::new(), Vec::new()]);
+    let skipped = pool.snapshot_point(&[(A, 3), (B, 3)]);
+    assert!(matches!(skipped, Err(Error::NoRoom { .. })), "{skipped:?}");
+
+    pool.unmount(A).and_then(|()| pool.mount(A)).unwrap();
+    assert!(fs::read(&file).unwrap()[..blocks as usize * 4096] == vec![2; blocks as usize * 4096]);
+    fill(&pool.mount(large).unwrap().join("file"));
+    fill(&host.disk().join("ballast"));
+    overwrite(&file, (0..blocks).step_by(2), 3);
+    assert_eq!(pool.errors(A).unwrap(), None);
 }

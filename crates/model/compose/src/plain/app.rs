@@ -17,8 +17,6 @@ pub(super) const OWN_URL: &str = "${routes.web.url}";
 pub(super) const OWN_HOST: &str = "${routes.web.host}";
 /// The major version of a new database. A deployed app would be upgraded if this number changed.
 pub(super) const POSTGRES_VERSION: u32 = 18;
-/// The size of a volume for which no file names one.
-pub(super) const VOLUME_SIZE: &str = "1Gi";
 
 /// All that an app consists of.
 #[derive(Default)]
@@ -178,10 +176,18 @@ pub(super) struct Volume {
     pub name: Name,
     pub at: At,
     pub path: String,
-    pub size: String,
+    pub size: VolumeSize,
     /// The processes that mount it.
     pub processes: Vec<Name>,
     pub basis: Basis,
+}
+
+/// The size of a volume. One that no file states is only where it starts.
+pub(super) enum VolumeSize {
+    Default,
+    /// The default of the platform that the file is for.
+    StartsAt(&'static str),
+    Stated(String),
 }
 
 impl App {
@@ -323,9 +329,15 @@ impl App {
         if build > 0 || self.volumes.iter().any(|volume| volume.name == name) {
             name = name_of(&format!("{owner}-{name}"));
         }
-        let size = VOLUME_SIZE.to_owned();
         let path = path.to_owned();
-        self.volumes.push(Volume { name, at: at.clone(), path, size, processes, basis: Basis::Inferred });
+        self.volumes.push(Volume {
+            name,
+            at: at.clone(),
+            path,
+            size: VolumeSize::Default,
+            processes,
+            basis: Basis::Inferred,
+        });
     }
 }
 

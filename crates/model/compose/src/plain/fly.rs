@@ -2,8 +2,8 @@
 
 use super::{
     app::{
-        App, Basis, Build, Command, Image, OWN_HOST, RELEASE, Recipe, Role, VOLUME_SIZE, Value, Variable,
-        Volume, WEB, Workload,
+        App, Basis, Build, Command, Image, OWN_HOST, RELEASE, Recipe, Role, Value, Variable, Volume,
+        VolumeSize, WEB, Workload,
     },
     document::{self, Syntax, Unused, at_path, health_key, size_text, text_at, with_host_replaced},
     folder::parent,
@@ -240,7 +240,7 @@ impl Reader<'_> {
                     name,
                     at: mount.at.clone(),
                     path: resolve("/", path),
-                    size: size.clone().unwrap_or_else(|| VOLUME_SIZE.to_owned()),
+                    size: size.clone().map_or(VolumeSize::Default, VolumeSize::Stated),
                     processes: vec![process],
                     basis: Basis::Declared,
                 });

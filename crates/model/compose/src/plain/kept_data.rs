@@ -1,7 +1,7 @@
 //! Keeps an app with its data. A deployed app loses no database or volume, and gets no empty one in the place of data
 //! that it has, whatever is recognised in its files now.
 
-use super::app::{App, Basis, DATABASE_URL, Engine, Part, Server, VOLUME_SIZE, Value, Variable, Volume};
+use super::app::{App, Basis, DATABASE_URL, Engine, Part, Server, Value, Variable, Volume, VolumeSize};
 use crate::{Translator, yaml::At};
 use holdfast_types::Name;
 use std::collections::BTreeSet;
@@ -187,7 +187,7 @@ fn deployed_volumes(translator: &Translator<'_>, app: &App) -> Vec<Volume> {
                 name: name.clone(),
                 at: workload.at.clone(),
                 path: path.clone(),
-                size: VOLUME_SIZE.to_owned(),
+                size: VolumeSize::Default,
                 processes: vec![process.clone()],
                 basis: Basis::Declared,
             }),

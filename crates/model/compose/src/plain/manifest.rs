@@ -2,8 +2,8 @@
 
 use super::{
     app::{
-        App, Build, Command, DATABASE_URL, Engine, Entrypoint, Image, Part, Recipe, Role, Server,
-        VOLUME_SIZE, Value, Variable, Volume, WEB, Workload,
+        App, Build, Command, DATABASE_URL, Engine, Entrypoint, Image, Part, Recipe, Role, Server, Value,
+        Variable, Volume, VolumeSize, WEB, Workload,
     },
     folder::relative_to,
     generation::language_of,
@@ -394,7 +394,6 @@ impl Writer<'_, '_> {
                     ("name", Toml::text(name)),
                     ("process", Toml::text(name)),
                     ("path", Toml::text("/data")),
-                    ("size", Toml::text(VOLUME_SIZE)),
                 ];
                 Table::new("[[volumes]]", keys, at)
             }
@@ -414,7 +413,13 @@ impl Writer<'_, '_> {
             }
             keys.push(("mounts", Toml::Lines(mounts)));
         }
-        keys.push(("size", Toml::text(size)));
+        match size {
+            VolumeSize::Default => {}
+            VolumeSize::StartsAt(size) => {
+                keys.extend([("size", Toml::text(size)), ("grows", Toml::raw(true))])
+            }
+            VolumeSize::Stated(size) => keys.push(("size", Toml::text(size))),
+        }
 
         self.translator.note(at, format!("the volume {name} keeps {path} across deploys"));
         Table::new("[[volumes]]", keys, at)

@@ -7,8 +7,8 @@ mod variables;
 
 use super::{
     app::{
-        App, Basis, Build, Command, Engine, Image, POSTGRES_VERSION, RELEASE, Recipe, Role, Volume, WEB,
-        Workload,
+        App, Basis, Build, Command, Engine, Image, POSTGRES_VERSION, RELEASE, Recipe, Role, Volume,
+        VolumeSize, WEB, Workload,
     },
     document::{self, Syntax, Unused, cron_expression, health_key, size_text, text_at},
     folder::parent,
@@ -414,7 +414,7 @@ impl Reader<'_, '_> {
             name,
             at: disk.at.clone(),
             path,
-            size: size.unwrap_or_else(|| DISK_SIZE.to_owned()),
+            size: size.map_or(VolumeSize::StartsAt(DISK_SIZE), VolumeSize::Stated),
             processes: vec![service.name.clone()],
             basis: Basis::Declared,
         });

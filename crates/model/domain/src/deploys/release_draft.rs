@@ -3,6 +3,7 @@
 use super::releases::ReleaseSpec;
 use crate::{
     decide::Rejection,
+    feature_gates::Feature,
     routes::{generated::Names, ports::EdgePorts},
     state::State,
 };
@@ -56,6 +57,13 @@ impl State {
         let names = Names::of(self, org, &manifest.app, env);
         let mut declared = self.with_ceilings(org, env, manifest);
         declared.fill_ports(images);
+
+        // Version 1.1 cannot read this key, which a file gets without asking. Its volumes keep their default sizes.
+        if !self.supports(Feature::V1_2) {
+            for volume in &mut declared.volumes {
+                volume.grows = false;
+            }
+        }
 
         let mut warnings = Vec::new();
         for route in &mut declared.routes {

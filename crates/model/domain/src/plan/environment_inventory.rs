@@ -118,7 +118,7 @@ pub(super) struct Group<'a> {
     pub(super) keeps_old_until_cutover: bool,
     /// What it waits for before the deploy gives it new instances; see [`Inventory::held_back`].
     pub(super) held_back: Option<ProcessWait>,
-    /// The group is held back by a task. Whatever the strategy, the release that serves keeps its instances.
+    /// The group is held back by a task or a recovery point. Whatever the strategy, the release that serves keeps its instances.
     pub(super) awaits_task: bool,
     /// Live and to stay.
     pub(super) staying: Vec<Replica<'a>>,
@@ -635,7 +635,9 @@ impl<'a> Inventory<'a> {
 
     /// Whether the deadline of the deploy stands still. While most edges seem dead, a drain may have no end.
     pub(super) fn is_deadline_paused(&self) -> bool {
-        self.is_migrating() || (!self.edges.is_suspicious() && self.state.is_draining_requests(self.env_id))
+        self.is_migrating()
+            || self.awaits_point()
+            || (!self.edges.is_suspicious() && self.state.is_draining_requests(self.env_id))
     }
 
     /// The deploy is past the point where its instances replace others one by one.

@@ -13,7 +13,7 @@ impl Inventory<'_> {
     pub(super) fn hold_back(&mut self) {
         let waits: Vec<_> = self.groups.keys().map(|name| self.held_back(name)).collect();
         for (group, wait) in self.groups.values_mut().zip(waits) {
-            group.awaits_task = matches!(wait, Some(ProcessWait::Task { .. }));
+            group.awaits_task = matches!(wait, Some(ProcessWait::Task { .. } | ProcessWait::RecoveryPoint));
             group.held_back = wait;
         }
     }
@@ -25,6 +25,7 @@ impl Inventory<'_> {
             return None;
         }
         let wait = match self.awaited_task(name) {
+            _ if self.awaits_point() => ProcessWait::RecoveryPoint,
             Some(task) => ProcessWait::Task { task: task.clone() },
             None => ProcessWait::Dependency { on: self.pending_dependency(name)?.clone() },
         };

@@ -80,6 +80,7 @@ impl Round {
     fn steps(&mut self, inventory: &Inventory<'_>) -> Vec<Step> {
         let mut pass = Pass { inventory, steps: Vec::new(), round: self };
 
+        pass.reconcile_point();
         pass.reconcile_standbys();
         pass.release_drained();
         if pass.reconcile_moves() {
@@ -95,7 +96,9 @@ impl Round {
         }
 
         pass.start_rolling();
-        pass.migrate();
+        if !inventory.awaits_point() {
+            pass.migrate();
+        }
         pass.grow_volume();
         pass.create_shared_volume();
         if pass.hand_over_to_sharers() {
@@ -271,6 +274,7 @@ impl Pass<'_, '_> {
     fn start_rolling(&mut self) {
         if let Mode::Rolling(id, deploy) = self.inventory.mode
             && deploy.state == DeployState::Started
+            && !self.inventory.awaits_point()
         {
             self.push(
                 Command::Deploy(DeployCommand::StartRolling { deploy: id }),
@@ -654,6 +658,7 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     }
 
     times.extend(inventory.run_wakes());
+    times.extend(inventory.point_wakes());
     times.extend(inventory.move_wakes());
     times.into_iter().filter(|time| *time > now).min()
 }

@@ -373,7 +373,7 @@ pub(super) fn of_sleep(inventory: &Inventory<'_>) -> Option<Difference> {
 pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
     let state = inventory.state;
     let env = inventory.env_id;
-    let mut lines = Vec::new();
+    let mut lines = inventory.point_lines();
     for (id, volume) in state.volumes.of_env(env) {
         if state.declared_volume(env, &volume.name).is_none() {
             continue;

@@ -177,6 +177,9 @@ impl Volume {
 
     /// How full it is and what to do, as a sentence without its subject.
     pub(super) fn fullness_with_remedy(&self, fullness: Fullness) -> String {
+        if let Some(why) = &self.report.grow_error {
+            return format!("{fullness}; {why}");
+        }
         let grow = format!("grow it with holdfast volumes grow {} --size SIZE", self.short_name());
         match fullness {
             Fullness::Space(_) => format!("{fullness}; {grow}"),

@@ -296,7 +296,7 @@ impl VolumePlacer {
 
         let used = report.usage.get(&id).map(|usage| usage.used);
         let wanted = declared.size;
-        if used.is_some_and(|used| used > wanted) {
+        if !declared.grows && used.is_some_and(|used| used > wanted) {
             return Err(VolumeRefusal::Smaller {
                 volume: volume.short_name(),
                 size: volume.size,

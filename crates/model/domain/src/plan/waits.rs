@@ -76,6 +76,9 @@ pub(super) fn rollout_waits(inventory: &Inventory<'_>) -> Vec<DeployWait> {
     if let Some((name, detail)) = inventory.unplaced_shared_volume() {
         waits.push(DeployWait::Volume { volume: name.clone(), detail });
     }
+    if inventory.awaits_point() {
+        waits.push(DeployWait::RecoveryPoint);
+    }
     waits.extend(inventory.migration_wait());
 
     if inventory.is_cut_over() {

@@ -44,6 +44,12 @@ pub(super) fn decide(
         report.archive.sequel = None;
     }
 
+    // Version 1.1 cannot store these, and no plan has asked for them yet.
+    if !state.supports(Feature::V1_2) {
+        report.point_failure = None;
+        report.snapshots.retain(|snapshot| snapshot.point.is_none());
+    }
+
     // A report with an old sequence number is ignored, with one exception. An agent that has lost its data restarts
     // its numbering, so a report of data loss is accepted if the volume was ready or is meant to be deleted.
     let reports_loss = matches!(report.condition, Condition::Damaged(_) | Condition::Deleted);
@@ -93,7 +99,9 @@ fn fence(state: &State, old: VolumeId, by: VolumeId) -> Vec<Event> {
 /// Duplicates are removed, and long lists and texts are shortened. Fails if a part that cannot be shortened is too big.
 fn truncated(report: &VolumeReport) -> Result<VolumeReport, Rejection> {
     // The bounds are multiples of the usual limits, because an agent can exceed those for a while.
-    at_most("snapshots in a report", report.snapshots.len(), 4 * limits::VOLUME_SNAPSHOTS)?;
+    let parts = report.snapshots.iter().filter(|snapshot| snapshot.point.is_some()).count();
+    at_most("snapshots in a report", report.snapshots.len() - parts, 4 * limits::VOLUME_SNAPSHOTS)?;
+    at_most("recovery points in a report", parts, 2 * limits::ENV_POINTS)?;
     let mut report = report.clone();
     report.snapshots.sort_by_key(|snapshot| snapshot.number);
     report.snapshots.dedup_by_key(|snapshot| snapshot.number);
@@ -152,6 +160,7 @@ fn free_texts(report: &mut VolumeReport) -> Vec<&mut String> {
     texts.extend(report.archive.gap.as_mut());
     texts.extend(report.backup_failure.as_mut().map(|failure| &mut failure.error));
     texts.extend(report.verify_failure.as_mut().map(|failure| &mut failure.error));
+    texts.extend(report.point_failure.as_mut().map(|failure| &mut failure.error));
 
     let MoveHashes { received, sent } = &mut report.move_hashes;
     for hash in [received, sent] {
@@ -200,6 +209,11 @@ fn differences(volume: &Volume, new: &VolumeReport) -> Vec<VolumeChange> {
     }
 
     changes.extend(snapshot_changes(old, new));
+    if new.point_failure != old.point_failure
+        && let Some(failure) = &new.point_failure
+    {
+        changes.push(VolumeChange::PointFailed(failure.clone()));
+    }
     if new.handover != old.handover
         && let Some(handover) = new.handover
     {
@@ -448,6 +462,7 @@ impl Volume {
             VolumeChange::Damage(damage) => report.damage = damage,
             VolumeChange::Replayed(end) => report.replayed = Some(end),
             VolumeChange::MoveHashed(hashes) => report.move_hashes = hashes,
+            VolumeChange::PointFailed(failure) => report.point_failure = Some(failure),
             VolumeChange::HandedOver(handover) => report.handover = Some(handover),
             VolumeChange::TasksEnded(results) => self.end_tasks(results),
         }

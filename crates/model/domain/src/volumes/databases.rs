@@ -372,8 +372,10 @@ impl State {
         let mut offers = String::new();
         for (name, _) in release.manifest.databases() {
             let name = release.volume_names.current_name(name);
-            let Some((id, _)) = self.volumes.named(deploy.env, name, 0) else { continue };
-            if self.history(id, &Rooms::default()).has_base_before(point) {
+            let Some((id, volume)) = self.volumes.named(deploy.env, name, 0) else { continue };
+            if self.snapshot_before_migration(volume, release.number).is_some()
+                || self.history(id, &Rooms::default()).has_base_before(point)
+            {
                 let from = DatabaseSource::BeforeRelease(release.number);
                 let command = Advice::CopyDatabase { database: name.to_string(), from };
                 offers += &format!("; to get the data from before the migration: {command}");

@@ -63,6 +63,7 @@ pub(crate) fn decide(
         }
         VolumeCommand::Move(command) => super::moves::decide(state, command, context),
         VolumeCommand::Pair(command) => super::standby::decide(state, command, context),
+        VolumeCommand::Point(command) => super::env_points::decide(state, command, context),
         VolumeCommand::Delete { volume, force, shown, confirmed } => {
             delete(state, *volume, *force, shown, confirmed)
         }
@@ -287,13 +288,16 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
             "a snapshot".to_owned()
         }
         Task::DeleteSnapshot(number) => {
-            if !report.snapshots.iter().any(|snapshot| snapshot.number == number) {
+            let Some(snapshot) = report.snapshots.iter().find(|snapshot| snapshot.number == number) else {
                 return Err(missing(format!("snapshot {number} of volume {name}")));
-            }
+            };
             if let Some(restore) = restore_reading_from(state, id, Some(number)) {
                 return Err(restore_in_progress(state, volume, restore));
             }
-            format!("the deletion of snapshot {number}")
+            match snapshot.point {
+                Some(_) => format!("the deletion of the whole recovery point that has snapshot {number}"),
+                None => format!("the deletion of snapshot {number}"),
+            }
         }
         Task::Backup | Task::Verify if state.volumes.store_of(volume.org).is_none() => {
             return Err(VolumeRefusal::NoStore.into());

@@ -19,6 +19,7 @@ pub(crate) mod databases;
 pub(crate) mod decide;
 mod default_backup_policy;
 mod env_deletion;
+mod env_points;
 mod kept;
 mod left_behind;
 mod microvm_trust;
@@ -38,6 +39,8 @@ pub use capacity::{Rooms, room};
 pub use cluster_recovery::{StoredCopies, VolumeRecovery};
 pub use decide::deletion;
 pub use env_deletion::HAS_PROVEN_COPY;
+pub(crate) use env_points::POINT_RETENTION;
+pub use env_points::{EnvPoint, EnvPoints, PointChange, PointCommand};
 pub use left_behind::LeftBehind;
 pub use recovery_advice::{PassedOver, RecoveryAdvice};
 pub use recovery_points::{DataCopy, History, RecoveryPoint};
@@ -56,7 +59,8 @@ use holdfast_types::{
     database::{ArchiveReport, DatabaseServer, WalEnd},
     manifest::EnvLabel,
     volume::{
-        Backup, Condition, Damage, Failure, Handover, Origin, Proof, Snapshot, Task, TaskResult, VolumeReport,
+        Backup, Condition, Damage, Failure, Handover, Origin, PointFailure, Proof, Snapshot, Task,
+        TaskResult, VolumeReport,
     },
     volume_move::MoveHashes,
 };
@@ -143,6 +147,12 @@ pub enum VolumeEvent {
         #[serde(with = "crate::codec::as_text")]
         change: standby::PairChange,
     },
+    /// A step of a recovery point of this volume's environment.
+    Point {
+        volume: VolumeId,
+        #[serde(with = "crate::codec::as_text")]
+        change: PointChange,
+    },
 }
 
 /// The volume that a restore makes.
@@ -201,6 +211,8 @@ pub enum VolumeChange {
     Replayed(WalEnd),
     /// The last round of a move was hashed.
     MoveHashed(MoveHashes),
+    /// Its node could not take a recovery point.
+    PointFailed(PointFailure),
 }
 
 impl VolumeChange {
@@ -229,6 +241,7 @@ impl VolumeChange {
             Self::Damage(_) => "volume.damage_changed",
             Self::Replayed(_) => "volume.wal_replayed",
             Self::MoveHashed(_) => "volume.move_hashed",
+            Self::PointFailed(_) => "volume.recovery_point_failed",
         }
     }
 }
@@ -263,6 +276,11 @@ impl VolumeEvent {
         matches!(self, Self::StandbyCreated { .. } | Self::Pair { .. })
     }
 
+    /// Whether it belongs to a recovery point of an environment, which version 1.1 does not know.
+    pub const fn is_of_point(&self) -> bool {
+        matches!(self, Self::Point { .. } | Self::Changed { change: VolumeChange::PointFailed(_), .. })
+    }
+
     /// The stable name of the event, and its aggregate.
     pub(crate) const fn describe(&self) -> (&'static str, Subject) {
         let (kind, volume) = match self {
@@ -274,6 +292,7 @@ impl VolumeEvent {
             Self::MoveSourceDeleted { volume } => ("volume.move_source_deleted", volume),
             Self::StandbyCreated { volume, .. } => ("volume.standby_created", volume),
             Self::Pair { volume, change } => (change.kind(), volume),
+            Self::Point { volume, change } => (change.kind(), volume),
             Self::Attached { volume, .. } => ("volume.attached", volume),
             Self::Queued { volume, .. } => ("volume.handover_queued", volume),
             Self::Trusted { volume, .. } => ("volume.trusted", volume),
@@ -320,6 +339,8 @@ pub enum VolumeCommand {
     Move(moves::MoveCommand),
     /// Takes a database and its standby a step further.
     Pair(standby::PairCommand),
+    /// From a planner: asks for a recovery point of an environment, or ends one.
+    Point(PointCommand),
     /// Deletes a volume, or abandons a restore. `shown` is what [`Content::of_volume`] gave.
     Delete { volume: VolumeId, force: bool, shown: Content, confirmed: Confirmed },
     /// Lets a container have a volume that a guest has written. `shown` is what [`Content::of_trust`] gave.

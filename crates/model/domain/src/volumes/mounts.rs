@@ -46,6 +46,7 @@ impl State {
             receiving: self.receiving(id, volume),
             keeps_backup_base,
             replication: self.replication(id, volume),
+            points: self.points_plan(id, volume),
         })
     }
 

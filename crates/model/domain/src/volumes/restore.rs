@@ -48,6 +48,8 @@ pub enum Source {
     Upgrade(Box<DatabaseServer>),
     /// The snapshot with this number.
     Snapshot(u32),
+    /// Its part of the environment's recovery point before this release, also if a volume that it has replaced took it.
+    BeforeRelease(u32),
     /// The backup whose id begins so, of any volume that had the name; or `latest`, proven or not.
     Backup(String),
     /// That backup of a database, and all WAL that can be replayed after it.

@@ -114,6 +114,7 @@ impl Restore {
                 history.at_time(*time).ok_or_else(|| out_of_range(volume, &history, *time))?
             }
             Source::Snapshot(number) => snapshot(id, volume, &history, *number)?,
+            Source::BeforeRelease(release) => before_release(state, volume, &history, *release)?,
             Source::Backup(prefix) => self.backup(state, volume, &history, prefix, rooms)?,
             Source::BackupAndWal(prefix) => {
                 let backup = self.backup(state, volume, &history, prefix, rooms)?;
@@ -280,6 +281,22 @@ fn snapshot<'a>(
         }
     }
     Err(missing(format!("snapshot {number} of volume {}", volume.short_name())))
+}
+
+fn before_release<'a>(
+    state: &State,
+    volume: &Volume,
+    history: &History<'a>,
+    release: u32,
+) -> Result<RecoveryPoint<'a>, Rejection> {
+    if let Some(wanted) = state.point_before_release(volume.env, release) {
+        for point in history.all() {
+            if matches!(point.copy, DataCopy::Snapshot(snapshot) if snapshot.point == Some(wanted.at)) {
+                return Ok(*point);
+            }
+        }
+    }
+    Err(missing(format!("recovery point of volume {} before release {release}", volume.short_name())))
 }
 
 fn upgrade(

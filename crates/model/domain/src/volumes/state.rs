@@ -1,7 +1,7 @@
 //! What the log knows of volumes.
 
 use super::{
-    Restored, VolumeEvent,
+    EnvPoints, Restored, VolumeEvent,
     moves::{Move, MoveCheck, MoveId},
     replica_name,
     standby::Pair,
@@ -164,7 +164,7 @@ pub(super) enum Repositories {
 }
 
 impl Volume {
-    /// The bytes that its snapshots count against a quota, if it has `size` bytes. Those that are taken before a release are free.
+    /// The bytes that its snapshots count against a quota, if it has `size` bytes. Only those of users count.
     pub(crate) fn snapshot_space(&self, size: u64) -> u64 {
         let taken = self.report.snapshots.iter().filter(|snapshot| snapshot.is_manual()).count();
         let waiting = self.tasks.values().filter(|task| **task == Task::Snapshot).count();
@@ -236,6 +236,8 @@ pub struct Volumes {
     /// The moves that are under way, and the last ones of each environment.
     pub moves: OrdMap<MoveId, Arc<Move>>,
     pub(super) moves_by_env: OrdSet<(EnvId, MoveId)>,
+    /// The recovery points of each environment that has had one.
+    pub points: OrdMap<EnvId, Arc<EnvPoints>>,
     pub(super) names: OrdMap<(EnvId, Name, u32), VolumeId>,
     by_env: OrdSet<(EnvId, VolumeId)>,
     /// The volumes of each node, without those that are gone.
@@ -324,6 +326,9 @@ impl Volumes {
     pub(super) fn forget(&mut self, id: VolumeId) {
         let Some(volume) = self.all.remove(&id) else { return };
         self.by_env.remove(&(volume.env, id));
+        if self.of_env(volume.env).next().is_none() {
+            self.points.remove(&volume.env);
+        }
         let owner = self.all.iter().find(|(_, other)| other.heirs.contains(&id)).map(|(owner, _)| *owner);
         if let Some(owner) = owner.and_then(|owner| self.edit(owner)) {
             owner.heirs.retain(|heir| *heir != id);
@@ -498,7 +503,7 @@ impl State {
                 }
             }
             VolumeEvent::Changed { report, change, .. } => {
-                volume.apply_change(report, change, envelope.at);
+                volume.apply_change(report, change.clone(), envelope.at);
                 // Corruption that is found before the first use must have come from the volume's source.
                 if !volume.has_served && volume.report.condition.is_corrupt() {
                     volume.was_born_damaged = true;
@@ -508,6 +513,11 @@ impl State {
                 volume.best_proven = volume.best_proven.max(last_proven);
                 self.volumes.update_source_backups(id);
                 self.compare_move_hashes(id);
+                self.follow_points(envelope, id, &change);
+            }
+            VolumeEvent::Point { change, .. } => {
+                let env = volume.env;
+                self.apply_point(envelope, env, change);
             }
             VolumeEvent::Fenced { by, .. } => self.fence_volume(envelope, id, by),
             VolumeEvent::Move { change, .. } => self.apply_move(envelope, id, change),

@@ -1,10 +1,12 @@
 //! Deploys of processes with volumes: placement, hand-overs, failures, lost nodes.
 
 mod databases;
+mod growth;
 mod lent;
 mod memory_caps;
 mod microvms;
 mod moves;
+mod points;
 mod previews;
 mod renames;
 mod shared;
@@ -63,6 +65,8 @@ struct Fixture {
     link: moves::Link,
     /// The nodes that can pull no image.
     without_images: BTreeSet<NodeId>,
+    /// The nodes that leave the recovery points in their plans alone.
+    slow_with_points: BTreeSet<NodeId>,
 }
 
 impl Fixture {
@@ -81,6 +85,7 @@ impl Fixture {
             least_ready: 0,
             link: moves::Link::default(),
             without_images: BTreeSet::new(),
+            slow_with_points: BTreeSet::new(),
         }
     }
 
@@ -113,6 +118,9 @@ impl Fixture {
             let up = self.nodes.iter().filter(|node| self.sim.machines[node].up);
             up.copied().collect::<Vec<_>>().into_iter().for_each(|node| self.agent(node));
             self.sim.plan();
+            while self.follow_points() {
+                self.sim.plan();
+            }
             self.least_ready = self.least_ready.min(self.ready().len());
         }
     }
@@ -196,7 +204,7 @@ impl Fixture {
         let at = self.sim.now;
         for mount in spec.volumes.iter().filter(|_| spec.release > Some(1)) {
             self.report(mount.volume, |report| {
-                let number = report.snapshots.len() as u32 + 1;
+                let number = report.snapshots.last().map_or(1, |last| last.number + 1);
                 let pause = DurationMs::from_ms(1);
                 let before_release = spec.release;
                 report.snapshots.push(Snapshot {
@@ -407,10 +415,11 @@ fn failure_restarts_previous_release_and_offers_snapshot() {
     assert_eq!((fixture.deploy(db("broken", 2)), fixture.least_ready), (DeployState::Failed, 1));
     assert_eq!(fixture.writers(), before);
     assert!(fixture.explained().contains("release 2 "), "{}", fixture.explained());
-    let touched = fixture.sim.state.volumes.all.values().filter(|it| !it.report.snapshots.is_empty());
+    let volumes = fixture.sim.state.volumes.all.values();
+    let touched = volumes.filter(|it| it.report.snapshots.iter().any(Snapshot::is_of_handover));
     let touched: Vec<String> = touched.map(|it| it.short_name()).collect();
     assert_eq!(touched.len(), 1, "the other replica never got the release");
-    fixture.suggests(&format!("holdfast volumes restore {} --snapshot 1\n", touched[0]));
+    fixture.suggests(&format!("holdfast volumes restore {} --snapshot 2\n", touched[0]));
 }
 
 #[test]

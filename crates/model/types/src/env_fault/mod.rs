@@ -184,6 +184,10 @@ pub enum VolumeFault {
     Unprotected,
     /// Its database does not answer, and its standby waits for a user to promote it.
     AwaitsPromotion,
+    /// The last recovery point of its environment could not be taken.
+    PointSkipped,
+    /// Recovery points of its environment were removed early, to make room.
+    PointsRemoved,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -266,6 +270,11 @@ impl VolumeFault {
     /// Whether the fault is an alert about a volume that is ready for use.
     pub const fn is_alert(self) -> bool {
         matches!(self, Self::NearlyFull | Self::BackupFailed | Self::Unproven | Self::Unprotected)
+    }
+
+    /// Whether it is about the recovery points of the environment, and the volume itself is well.
+    pub const fn is_about_points(self) -> bool {
+        matches!(self, Self::PointSkipped | Self::PointsRemoved)
     }
 }
 

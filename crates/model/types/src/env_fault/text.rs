@@ -41,6 +41,7 @@ impl EnvFault {
             Self::Process { desired, .. } => return format!("{desired} wanted"),
             Self::Volume { state: VolumeFault::TooSmall { desired, .. }, .. } => return desired.to_string(),
             Self::Volume { state, .. } if state.is_alert() => "well",
+            Self::Volume { state, .. } if state.is_about_points() => "recovery points",
             Self::Volume { .. } => "ready",
             Self::Symptom { symptom: Symptom::ConnectionsNotAllowed, .. } => "allowed",
             Self::Symptom { symptom: Symptom::NoSpareHost, .. } => "room for the loss of one host",
@@ -129,7 +130,9 @@ impl EnvFault {
                 VolumeFault::NearlyFull
                 | VolumeFault::BackupFailed
                 | VolumeFault::Unproven
-                | VolumeFault::Unprotected => return None,
+                | VolumeFault::Unprotected
+                | VolumeFault::PointSkipped
+                | VolumeFault::PointsRemoved => return None,
                 VolumeFault::AwaitsPromotion => format!("the database on {subject} does not answer"),
                 VolumeFault::NotCreated => format!("{subject} could not be created"),
                 VolumeFault::TooSmall { desired, actual } => {
@@ -418,6 +421,8 @@ impl fmt::Display for VolumeFault {
             Self::Unproven => "unproven",
             Self::Unprotected => "unprotected",
             Self::AwaitsPromotion => "waiting for a promotion",
+            Self::PointSkipped => "recovery point skipped",
+            Self::PointsRemoved => "recovery points removed",
         })
     }
 }

@@ -217,7 +217,8 @@ fn snapshots_table(page: &PageContext, volume: &VolumeRow) -> Html {
 fn snapshot_label(snapshot: &Snapshot) -> String {
     let label = format!("{}, taken {}", snapshot.number, utc(snapshot.at));
     match snapshot.before_release {
-        Some(release) => format!("{label}, before release {release}"),
+        Some(release) => format!("{label}, {} before release {release}", snapshot.kind()),
+        None if snapshot.point.is_some() => format!("{label}, {}", snapshot.kind()),
         None => label,
     }
 }

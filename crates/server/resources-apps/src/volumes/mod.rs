@@ -230,6 +230,7 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
             owner: last_owner(state, &env, name, &process),
             backup: if has_default_backup { None } else { record.backup.clone() },
             snapshot: record.snapshot.clone(),
+            grows: was_growing(state, &env, name),
             ..manifest::Volume::new(name.clone(), process, path, record.size)
         });
     }
@@ -308,6 +309,12 @@ fn last_owner(state: &State, env: &EnvironmentRef, name: &Name, process: &Name) 
     });
     let (_, newest) = declarations.max_by_key(|(number, _)| *number)?;
     newest.owner.clone()
+}
+
+/// Whether a volume grew by itself in the last release that had it.
+fn was_growing(state: &State, env: &EnvironmentRef, name: &Name) -> bool {
+    let release = env.record.volume_releases.get(name).and_then(|id| state.releases.get(id));
+    release.and_then(|release| release.declared_volume(name)).is_some_and(|declared| declared.grows)
 }
 
 fn current_release<'a>(state: &'a State, env: &EnvironmentRef) -> Result<&'a Release> {

@@ -70,6 +70,13 @@ fn requested_source(request: &VolumeRestoreRequest, cluster: String) -> Result<S
     }
 
     let names_source = request.snapshot.is_some() || request.backup.is_some() || request.repository.is_some();
+    if let Some(release) = request.before_release {
+        if names_source || request.foreign || request.at.is_some() {
+            let detail = "a release needs no other source";
+            return Err(refused(Code::InvalidRequest, detail).with_path("before_release"));
+        }
+        return Ok(Source::BeforeRelease(release));
+    }
     if !names_source && !request.foreign {
         return Ok(request.at.map_or(Source::Default, Source::Time));
     }

@@ -270,7 +270,7 @@ fn classify_env(state: &State, env: EnvId, health: EnvHealth, fault: &EnvFault) 
             Some(Class::of_env(env, EnvPart::Task(task.clone()), alert))
         }
         EnvFault::Volume { name, volume, state: fault, .. } => {
-            Some(classify_volume(state, env, name, *volume, *fault))
+            classify_volume(state, env, name, *volume, *fault)
         }
         // The verdict speaks of a killed worker for an hour, in which the app may fail in another way.
         EnvFault::Symptom { process, symptom: Symptom::WorkersKilled, .. } => {
@@ -302,10 +302,18 @@ fn has_crashed_again(state: &State, env: EnvId, process: &Name) -> bool {
     instances.filter_map(|(_, instance)| instance.crash.as_ref()).any(|crash| crash.in_a_row > 1)
 }
 
-fn classify_volume(state: &State, env: EnvId, name: &str, id: Option<VolumeId>, fault: VolumeFault) -> Class {
+fn classify_volume(
+    state: &State,
+    env: EnvId,
+    name: &str,
+    id: Option<VolumeId>,
+    fault: VolumeFault,
+) -> Option<Class> {
     let storage = EnvPart::Volume(name.to_owned());
     let backups = EnvPart::Backups(name.to_owned());
-    match fault {
+    Some(match fault {
+        // Recovery points give way by design, and a disk that is full has its own incident.
+        VolumeFault::PointSkipped | VolumeFault::PointsRemoved => return None,
         VolumeFault::OnOfflineNode | VolumeFault::OnLostNode => {
             Class::of_env(env, storage, AlertKind::VolumeNodeLost)
         }
@@ -333,7 +341,7 @@ fn classify_volume(state: &State, env: EnvId, name: &str, id: Option<VolumeId>, 
             }
             class
         }
-    }
+    })
 }
 
 /// The list calls each crash and each failed task critical. An incident is critical only if service or data is lost.

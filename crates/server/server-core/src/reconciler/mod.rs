@@ -120,7 +120,7 @@ async fn rollout(core: Core, shutdown: CancellationToken) {
     }
 }
 
-/// Marks nodes as offline as soon as their leases expire. Also updates alerts and memory caps.
+/// Marks nodes as offline as soon as their leases expire. Also updates alerts and memory caps, and looks after volumes.
 async fn liveness(core: Core, shutdown: CancellationToken) {
     let mut watchdog = Watchdog::default();
     let mut last_authority = None;
@@ -161,6 +161,8 @@ fn plan_leases(state: &State, observed: &Observed, now: Timestamp) -> (Vec<Step>
     let mut steps = plan::alerts(state, observed, now);
     steps.extend(plan::liveness(state, observed, now));
     steps.extend(plan::memory_caps(state, observed, now));
+    steps.extend(plan::volume_growth(state, observed, now));
+    steps.extend(plan::daily_points(state, observed, now));
     (steps, plan::next_expiry(state, observed, now))
 }
 

@@ -2,6 +2,7 @@
 
 use super::{backup, proven, snapshot};
 use crate::sim_cluster::{SimCluster, name};
+use holdfast_domain::volumes::{EnvPoint, PointChange};
 use holdfast_domain::{
     Alert, Event,
     state::Predecessors,
@@ -11,9 +12,9 @@ use holdfast_domain::{
     },
 };
 use holdfast_types::{
-    ByteSize, DurationMs, EnvId, InstanceId, NodeId, OrgId, Timestamp, VolumeId,
+    ByteSize, DeployId, DurationMs, EnvId, InstanceId, NodeId, OrgId, Timestamp, VolumeId,
     database::{ArchiveReport, Lsn, WalBreak, WalEnd},
-    volume::{Condition, Damage, Failure, Handover, Origin, Task, TaskResult},
+    volume::{Condition, Damage, Failure, Handover, Origin, PointFailure, Task, TaskResult},
     volume_move::{MoveHashes, RoundHash},
 };
 
@@ -101,7 +102,22 @@ pub fn events() -> Vec<Event> {
         VolumeEvent::AlertCleared { volume, alert: Alert::VolumeBackupFailed },
     ];
     let changed = changes().into_iter().map(|change| VolumeEvent::Changed { volume, report: 5, change });
-    all.into_iter().chain(changed).chain(move_events(volume, old, moved)).map(Event::Volume).collect()
+    let later = move_events(volume, old, moved).into_iter().chain(point_events(volume));
+    all.into_iter().chain(changed).chain(later).map(Event::Volume).collect()
+}
+
+fn point_events(volume: VolumeId) -> Vec<VolumeEvent> {
+    let point = EnvPoint { at: AT, before_release: Some(2), volumes: vec![volume] };
+    let steps = [
+        PointChange::Requested { point, deploy: Some(DeployId::from_u128(7)) },
+        PointChange::Skipped { point: AT, why: "why".into() },
+        PointChange::Expired { point: AT },
+    ];
+    let failure = PointFailure { point: AT, error: "why".into() };
+
+    let mut events = Vec::from(steps.map(|change| VolumeEvent::Point { volume, change }));
+    events.push(VolumeEvent::Changed { volume, report: 5, change: Change::PointFailed(failure) });
+    events
 }
 
 fn move_events(volume: VolumeId, old: VolumeId, restore: Box<Restored>) -> Vec<VolumeEvent> {
