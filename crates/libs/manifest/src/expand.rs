@@ -137,6 +137,7 @@ pub(super) fn expand<'a>(
 
     crate::databases::expand(&mut root, report);
     for volume in elements(get(&mut root, "volumes")) {
+        crate::volume_sizes::expand(volume, crate::VOLUME_SIZE);
         expand_retention(volume);
     }
 

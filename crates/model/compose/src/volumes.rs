@@ -91,20 +91,17 @@ impl Translator<'_> {
         let size_index = extension_keys.iter().position(|key| key.name == "size");
         let extension_size = size_index.map(|index| extension_keys.remove(index).value);
         let declared_size = declared.and_then(|declared| self.declared_size(declared, name));
-        let size = match declared_size.or(extension_size) {
-            Some(size) => Key::new("size", size, at),
-            None => {
-                let default = services[first.service_index].volume_size;
-                let advice = "To change it, add `x-holdfast: { size: 20Gi }` to a named volume";
-                self.note(at, format!("volumes get the default size of {default}. {advice}"));
-                Key::new("size", Toml::text(default), at)
-                    .with_comment("a default: it can grow, and never shrinks")
-            }
-        };
+        let stated_size = declared_size.or(extension_size);
+
+        // Without a size it starts with one that suits its image, and grows by itself.
+        if stated_size.is_none() && extension_keys.iter().all(|key| key.name != "grows") {
+            extension_keys.insert(0, Key::new("grows", Toml::raw(true), at));
+        }
+        let size = stated_size.unwrap_or_else(|| Toml::text(services[first.service_index].volume_size));
 
         let mut table = Table::new("[[volumes]]", vec![("name", Toml::text(name))], at);
         table.keys.extend(mount_keys(mounts, services, &extension_keys));
-        table.keys.push(size);
+        table.keys.push(Key::new("size", size, at));
         table.keys.extend(extension_keys);
         table
     }

@@ -73,6 +73,9 @@
 //!
 //! # What version 1.1 lacks
 //!
+//! - `VolumeEvent::Point`: [`Event::feature`]. Until then `volumes/env_points.rs` finds no volumes for a point.
+//! - `VolumeChange::PointFailed`: `volumes/agent_reports.rs` leaves it out while the gate is closed.
+//! - `VolumePlan.points`: only `VolumeEvent::Point` sets it.
 //! - `Volume.per_replica`: [`Event::feature`] asks for it in a new release.
 //! - `Process.pull`: [`Event::feature`] asks for it in a new release. Until then an apply leaves it out, and looks every tag up.
 //! - `PrimaryPlan.keeps_slots`: `volumes/standby/state.rs` leaves it out while the gate is closed.
@@ -161,6 +164,7 @@ impl Event {
     fn is_new_in_1_2(&self) -> bool {
         match self {
             Self::FormatRaised { format } => *format >= Feature::V1_2.format(),
+            Self::Volume(event) if event.is_of_point() => true,
             Self::ReleaseCreated { manifest, .. } => {
                 manifest.volumes.iter().any(manifest::Volume::is_new_in_1_2) || manifest.has_pull_policies()
             }

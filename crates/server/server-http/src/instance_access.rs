@@ -507,6 +507,7 @@ impl<'a> Targets<'a> {
             | VolumeCommand::Report { .. }
             | VolumeCommand::Move(_)
             | VolumeCommand::Pair(_)
+            | VolumeCommand::Point(_)
             | VolumeCommand::Delete { .. }
             | VolumeCommand::Trust { .. }
             | VolumeCommand::SetStore { .. }

@@ -55,10 +55,13 @@ pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
 
     let mut commands = Vec::new();
     for (_, volume) in state.volumes.of_env(deploy.env).filter(|(_, volume)| volume.is_current()) {
-        let newest_snapshot = volume.report.snapshots.iter().rfind(|snapshot| {
+        let mut handovers = volume.report.snapshots.iter().filter(|snapshot| snapshot.is_of_handover());
+        let last_handover = handovers.rfind(|snapshot| {
             snapshot.at.plus(CLOCK_SKEW) >= deploy.started && snapshot.before_release == Some(number)
         });
-        if let Some(snapshot) = newest_snapshot {
+
+        // A hand-over comes after the migration, and the release may have changed the data by then.
+        if let Some(snapshot) = state.snapshot_before_migration(volume, number).or(last_handover) {
             let from = VolumeSource::Snapshot(snapshot.number);
             commands.push(Advice::RestoreVolume { volume: volume.short_name(), from, to: None }.to_string());
         }
@@ -113,6 +116,11 @@ fn volume_fault(
 ) -> Option<(VolumeFault, String)> {
     if let Some(fault) = unusable(inventory, id, volume, process) {
         return Some(fault);
+    }
+
+    // A volume grows by itself long before it is full. If that has to wait, only its alert makes it a problem.
+    if volume.report.size >= declared_size && inventory.state.grows_by_itself(volume) {
+        return None;
     }
 
     let desired = declared_size.max(volume.size);

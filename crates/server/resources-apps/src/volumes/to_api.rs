@@ -198,6 +198,7 @@ impl<'a> Rows<'a> {
             state: state_of(state, volume),
             created: volume.created,
             size: volume.size,
+            grows: state.grows_by_itself(volume),
             used: usage.map(|usage| usage.used),
             free: usage.map(|usage| usage.free),
             inodes_used: inode_usage.map(|usage| usage.inodes_used),

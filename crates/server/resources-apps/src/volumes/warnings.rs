@@ -161,7 +161,9 @@ fn size_warnings(volume: &manifest::Volume, existing_sizes: &[ByteSize]) -> Vec<
     if let Some(smallest) = existing_sizes.iter().min().filter(|smallest| *smallest < size) {
         warnings.push(format!("volume {name} grows from {smallest} to {size}; it can never shrink again"));
     }
-    if let Some(largest) = existing_sizes.iter().max().filter(|largest| *largest > size) {
+    if !volume.grows
+        && let Some(largest) = existing_sizes.iter().max().filter(|largest| *largest > size)
+    {
         warnings.push(format!("volume {name} keeps its {largest}: a volume never shrinks"));
     }
     warnings
