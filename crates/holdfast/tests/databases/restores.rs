@@ -61,6 +61,10 @@ command = ['sh', '-c', 'psql $DATABASE_URL -c \"drop table t\" -c wrong']",
     cluster.run(&["db", "restore", "--before-release", "2"])?;
     assert_eq!(cluster.sql("prod-restored", "table t; show max_logical_replication_workers")?, "1\n0");
     assert!(can_connect_out(&cluster, "prod")? && !can_connect_out(&cluster, "prod-restored")?);
+
+    // So is the recovery point that the deploy has taken, which needs no store.
+    cluster.guarded(&["volumes", "restore", "db", "--before-release", "2"])?.executed()?;
+    cluster.hosts.wait("the old table", || read().filter(|rows| rows.trim() == "1"))?;
     Ok(())
 }
 

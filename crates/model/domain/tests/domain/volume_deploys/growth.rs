@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::previews::preview;
-use holdfast_domain::{Feature, QuotaCommand};
+use holdfast_domain::{Feature, quotas::QuotaCommand};
 use holdfast_types::quota::Resource;
 
 /// `data` starts with 100 MiB.
