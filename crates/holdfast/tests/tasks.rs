@@ -28,7 +28,7 @@ fn start(dir: &Path) -> Platform {
     platform
 }
 
-/// Each version replaces the instance of `web`.
+/// Each version replaces the instance of `web`, which has to be killed.
 fn manifest(version: u64, migration: &str) -> String {
     format!(
         r#"schema = 1
@@ -37,7 +37,8 @@ image = {{ ref = "oci:./image:shell" }}
 deploy = {{ stable = "0s" }}
 
 [processes.web]
-command = ["sleep", "10000{version}"]
+command = ["sh", "-c", "trap '' TERM; exec sleep 10000{version}"]
+stop_grace = "100ms"
 memory = "32Mi"
 
 [tasks.migrate]
@@ -103,7 +104,7 @@ fn migrations_succeed_fail_and_outlive_their_agent() {
     let mut platform = start(dir.path());
     let applied = platform.apply(&manifest(1, "echo started; echo done")).unwrap().success();
     assert!(applied.combined().contains("task migrate"), "{applied:?}");
-    platform.run(&["restart"]);
+    platform.cli(&["restart"]).unwrap().success().stderr_has(&["old instance of web", "stop_grace"]);
     assert_migrated_once(&platform, 1);
     let mut page = Page::read("task-failed");
     let words = [("TASK", "migrate"), ("APP", "shop")];

@@ -626,7 +626,14 @@ pub async fn pull(context: &Context, args: PullArgs) -> Result<(), Failure> {
     confirm(args.yes, &format!("Update images of {env}? A process with a newer image restarts."))?;
 
     let request = ProcessSelection { processes: args.processes };
-    let done = context.write(routes::PULL, &env.names(), &request).await?;
+    let mut done = context.write(routes::PULL, &env.names(), &request).await?;
+
+    // Without a change, the receipt names the deploy that brought the current release, which is not this command's.
+    let result = &mut done.receipt.result;
+    if result.unchanged.is_some() && !done.is_recovered {
+        result.deploy = None;
+        result.unchanged = Some("there is no newer image".to_owned());
+    }
     write_progress::finish(context, Some(&env), done).await
 }
 

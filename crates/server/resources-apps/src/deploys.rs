@@ -21,6 +21,8 @@ use std::{
 
 /// The maximum number of notes of one kind in the status of an environment.
 pub(crate) const STATUS_NOTES: usize = 16;
+/// The time in which an old instance without open connections is released, after its deploy has succeeded.
+const RELEASE_DELAY: DurationMs = DurationMs::from_secs(1);
 /// The time for the order to stop an instance to reach its host, and for the host's report to come back.
 const STOP_ROUND_TRIP: DurationMs = DurationMs::from_secs(2);
 
@@ -252,8 +254,12 @@ fn count_stopping(state: &State, deploy: &Deploy, now: Timestamp) -> u32 {
         let declared =
             state.releases.get(&instance.release).and_then(|it| it.manifest.workload(&instance.process));
         let grace = declared.map_or(limits::STOP_GRACE, |process| process.stop_grace.min(limits::STOP_GRACE));
-        let is_due = instance.released && now < ended.plus(grace).plus(STOP_ROUND_TRIP);
-        if instance.state == InstanceState::Draining && is_due {
+        let wait_end = if instance.released {
+            ended.plus(grace).plus(STOP_ROUND_TRIP)
+        } else {
+            ended.plus(RELEASE_DELAY)
+        };
+        if instance.state == InstanceState::Draining && now < wait_end {
             count += 1;
         }
     }

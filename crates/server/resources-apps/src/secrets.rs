@@ -340,7 +340,16 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
     }
     variables.retain(|name, _| secrets.contains_key(name));
 
-    let warnings = variables::needs_build(&state, env, &variables);
+    let mut warnings = variables::needs_build(&state, env, &variables);
+    let mut left_out = state.secrets_of_failed_apply(env);
+    left_out.retain(|name, _| !secrets.contains_key(name) && !unset.contains(name));
+    if !left_out.is_empty() {
+        warnings.push(format!(
+            "the values that a failed apply brought for {} are left out; apply them again, or set them",
+            SecretKey::list(left_out.keys())
+        ));
+    }
+
     let set = next.encrypt(&http, secrets);
     let base = next.base;
     let is_unchanged = only_sets && set.is_empty();

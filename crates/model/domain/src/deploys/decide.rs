@@ -436,22 +436,17 @@ fn redeploy(
         *restarted = only.cloned();
     }
 
-    let mut notes = String::new();
     if kind == DeployKind::Restart
         && let Some(in_use) = schedule_secrets_in_use(state, id, deploy)
     {
         events.extend(in_use);
-        notes.push_str(" with the secrets that it has, and not those of the deploy that failed");
     } else {
         events.extend(schedule_secrets_rollout(state, id, manifest, deploy));
     }
 
     if kind == DeployKind::Rollback {
-        for event in split_data::scale_back(state, id, manifest) {
-            if let Event::ScaleSet { process, .. } = &event {
-                notes.push_str(&format!("; {process} goes back to one instance, which has all its data"));
-            }
-            events.push(event);
+        for process in state.scaled_back_by_rollback(id, manifest) {
+            events.push(Event::ScaleSet { env: id, process, replicas: 1 });
         }
     }
 
@@ -460,8 +455,8 @@ fn redeploy(
         DeployKind::Restart | DeployKind::Apply | DeployKind::Secrets => "restarting",
     };
     let summary = match only {
-        Some(process) => format!("{verb} {process} of release {}{notes}", record.number),
-        None => format!("{verb} release {}{notes}", record.number),
+        Some(process) => format!("{verb} {process} of release {}", record.number),
+        None => format!("{verb} release {}", record.number),
     };
     let done = Done {
         summary,

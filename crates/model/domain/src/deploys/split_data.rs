@@ -2,7 +2,7 @@
 //!
 //! A volume with `per_replica` allows that. So does data that is split already, as version 1.1 allowed.
 
-use crate::{decide::Rejection, event::Event, feature_gates::Feature, state::State};
+use crate::{decide::Rejection, feature_gates::Feature, state::State};
 use holdfast_types::{EnvId, Name, manifest::Manifest};
 use std::collections::BTreeMap;
 
@@ -21,17 +21,19 @@ pub(super) fn check(
     Ok(())
 }
 
-/// The events that take processes back to one instance, if they were scaled by hand after the release of a rollback, and
-/// that release would split their data. A rollback is not refused for it.
-pub(super) fn scale_back(state: &State, env: EnvId, manifest: &Manifest) -> Vec<Event> {
-    let mut events = Vec::new();
-    for (process, count) in state.replicas(state.envs.get(&env).map(AsRef::as_ref), manifest) {
-        let is_scaled_by_hand = manifest.processes[&process].replicas <= 1;
-        if is_scaled_by_hand && split_volume(state, env, manifest, &process, count).is_some() {
-            events.push(Event::ScaleSet { env, process, replicas: 1 });
+impl State {
+    /// The processes that a rollback to a manifest takes back to one instance: they were scaled by hand since, and that
+    /// manifest would split their data. A rollback is not refused for it.
+    pub fn scaled_back_by_rollback(&self, env: EnvId, manifest: &Manifest) -> Vec<Name> {
+        let mut processes = Vec::new();
+        for (process, count) in self.replicas(self.envs.get(&env).map(AsRef::as_ref), manifest) {
+            let is_scaled_by_hand = manifest.processes[&process].replicas <= 1;
+            if is_scaled_by_hand && split_volume(self, env, manifest, &process, count).is_some() {
+                processes.push(process);
+            }
         }
+        processes
     }
-    events
 }
 
 /// The first volume whose data this number of instances would newly split.

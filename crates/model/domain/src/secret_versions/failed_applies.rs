@@ -34,6 +34,18 @@ impl State {
         changed
     }
 
+    /// The version of the secrets that a restart keeps, if there is a newer one. It is 0 for the time before secrets.
+    pub fn secrets_kept_by_restart(&self, env: EnvId) -> Option<u32> {
+        let target = self.deploys.get(&self.envs.get(&env)?.target()?)?;
+        let version = target.secrets.unwrap_or(0);
+        let has_newer = version < self.secrets.bundles.get(&env)?.newest();
+        if has_newer && self.supports(Feature::V1_2) && !self.awaits_secrets(target) {
+            Some(version)
+        } else {
+            None
+        }
+    }
+
     /// Whether the newest secrets differ from those of this version only by what applies have brought.
     pub(crate) fn has_only_applied_values_since(&self, env: EnvId, version: u32) -> bool {
         let Some(bundle) = self.secrets.bundles.get(&env) else { return false };
@@ -53,8 +65,6 @@ impl State {
 pub(crate) struct Reversal {
     pub(crate) version: u32,
     pub(crate) event: Event,
-    /// A clause for the summary of the command.
-    pub(crate) note: String,
 }
 
 impl Reversal {
@@ -65,8 +75,6 @@ impl Reversal {
             return None;
         }
 
-        let note =
-            format!("; the failed deploy's values of {} are left out", SecretKey::list(restored.keys()));
         let version = state.secrets.bundles.get(&env)?.newest() + 1;
         let event = Event::Secrets(SecretEvent::VersionMade {
             env,
@@ -76,32 +84,27 @@ impl Reversal {
             back_to: None,
             details: VersionDetails::Rollback { restored },
         });
-        Some(Self { version, event, note })
+        Some(Self { version, event })
     }
 }
 
 /// The events that give a restart the secrets which are in use. None if those are the newest anyway.
 pub(crate) fn schedule_secrets_in_use(state: &State, env: EnvId, deploy: DeployId) -> Option<Vec<Event>> {
-    let target = state.deploys.get(&state.envs.get(&env)?.target()?)?;
+    let version = state.secrets_kept_by_restart(env)?;
     let bundle = state.secrets.bundles.get(&env)?;
-    let version = target.secrets.unwrap_or(0);
-    if !state.supports(Feature::V1_2) || state.awaits_secrets(target) || version == bundle.newest() {
-        return None;
-    }
 
     // A database that has been given a new login no longer accepts the one in use.
     let mut values = bundle.current()?.values.iter();
-    let in_use = state.bundle_version(env, target.secrets);
+    let in_use = bundle.versions.get(&version);
     let has_new_login = values.any(|(name, value)| {
         let old = in_use.and_then(|in_use| in_use.values.get(name));
         state.is_database_login(env, name) && old.is_some_and(|old| old.since != value.since)
     });
     if has_new_login {
-        let Reversal { version, event, .. } = Reversal::of(state, env)?;
+        let Reversal { version, event } = Reversal::of(state, env)?;
         return Some(vec![event, Event::Secrets(SecretEvent::RolloutScheduled { env, version, deploy })]);
     }
 
-    // Version 0 stands for the time before there were secrets.
     if version == 0 {
         return Some(Vec::new());
     }

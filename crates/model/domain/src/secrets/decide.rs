@@ -166,7 +166,7 @@ fn apply_derived(
     apply: &DeployCommand,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let Some(Reversal { event, note, .. }) = Reversal::of(state, env) else {
+    let Some(Reversal { event, .. }) = Reversal::of(state, env) else {
         return deploys::decide(state, apply, context);
     };
 
@@ -174,7 +174,6 @@ fn apply_derived(
         deploys::decide(&applied(state, std::slice::from_ref(&event), context), apply, context)?;
     if decision.events.iter().any(|event| matches!(event, Event::DeployStarted { .. })) {
         decision.events.insert(0, event);
-        decision.done.summary.push_str(&note);
     }
     Ok(decision)
 }
@@ -296,9 +295,7 @@ fn roll_out_change(
     };
 
     events.push(reversal.event);
-    let mut decision = roll_out(state, env, reversal.version, names, events, context);
-    decision.done.summary.push_str(&reversal.note);
-    decision
+    roll_out(state, env, reversal.version, names, events, context)
 }
 
 /// Appends the events that roll out a new version of an environment's secrets. `names` lists its secrets.
@@ -396,9 +393,16 @@ fn default_rollback_target(state: &State, env: EnvId, bundle: &Bundle) -> Option
 
     match serving.map(|deploy| deploy.secrets.unwrap_or(0)) {
         Some(serving_version) if serving_version != newest => Some(serving_version),
+        Some(_) if is_reversal(bundle, newest) => bundle.served.get(&serving?.release).copied(),
         _ if current_source > 1 => Some(current_source - 1),
         _ => None,
     }
+}
+
+/// Whether a version was made right after the one before, to take the values of a failed apply out of it.
+fn is_reversal(bundle: &Bundle, number: u32) -> bool {
+    let Some(version) = bundle.versions.get(&number) else { return false };
+    bundle.versions.get(&(number - 1)).is_some_and(|previous| previous.event.next() == version.event)
 }
 
 /// The version is the one that was decrypted: there may be a newer one.

@@ -366,6 +366,15 @@ fn preparation(sim: &SimCluster, env: EnvId, names: &[&str], apply: Option<Manif
     })))
 }
 
+/// An apply that brings new values of these secrets.
+fn apply_with_values(sim: &SimCluster, env: EnvId, names: &[&str], manifest: Manifest) -> Command {
+    let mut command = preparation(sim, env, names, Some(manifest));
+    if let Command::Secrets(SecretsCommand::Prepare(preparation)) = &mut command {
+        preparation.details = VersionDetails::Apply { confirmed: BTreeSet::new(), reused: BTreeSet::new() };
+    }
+    command
+}
+
 #[test]
 fn process_gets_and_follows_only_the_secrets_it_names() {
     let mut sim = machines();
@@ -614,12 +623,7 @@ fn rollback_undoes_the_values_of_a_failed_deploy() {
     set(&mut sim, env, &["API_KEY"]);
     sim.run(30);
     let release = sim.state.envs[&env].releases[0];
-    set_with(
-        &mut sim,
-        env,
-        "API_KEY",
-        VersionDetails::Apply { confirmed: BTreeSet::new(), reused: BTreeSet::new() },
-    );
+    sim.ok(apply_with_values(&sim, env, &["API_KEY"], requiring("1", &[])));
     sim.run_with(40, |state, id| match state.instances[&id].secrets {
         Some(2) => crashed(Reason::Exited),
         _ => Change::Ready,
@@ -660,11 +664,7 @@ fn failed_apply_with_values_has_one_next_step() {
     set(&mut sim, env, &["API_KEY"]);
     sim.run(30);
     let release = sim.state.envs[&env].releases[0];
-    let mut command = preparation(&sim, env, &["API_KEY", "NEW_KEY"], Some(requiring("2", &[])));
-    if let Command::Secrets(SecretsCommand::Prepare(preparation)) = &mut command {
-        preparation.details = VersionDetails::Apply { confirmed: BTreeSet::new(), reused: BTreeSet::new() };
-    }
-    sim.ok(command);
+    sim.ok(apply_with_values(&sim, env, &["API_KEY", "NEW_KEY"], requiring("2", &[])));
     sim.run_with(40, |state, id| match state.instances[&id].secrets {
         Some(2) => crashed(Reason::Exited),
         _ => Change::Ready,
@@ -684,11 +684,7 @@ fn after_failed_apply() -> (SimCluster, EnvId) {
     sim.ok(preparation(&sim, env, &["KEY", "OTHER"], Some(requiring("1", &["KEY"]))));
     sim.run(20);
 
-    let mut command = preparation(&sim, env, &["KEY"], Some(requiring("2", &["KEY"])));
-    if let Command::Secrets(SecretsCommand::Prepare(preparation)) = &mut command {
-        preparation.details = VersionDetails::Apply { confirmed: BTreeSet::new(), reused: BTreeSet::new() };
-    }
-    sim.ok(command);
+    sim.ok(apply_with_values(&sim, env, &["KEY"], requiring("2", &["KEY"])));
     fail_latest(&mut sim, env);
     (sim, env)
 }
@@ -744,6 +740,14 @@ fn routine_commands_leave_out_the_secrets_of_a_failed_apply() {
             sim.assert_replays();
         }
     }
+
+    // Undoing the change of another secret does not go to a version with the failed value.
+    let mut changed = failed.clone();
+    set(&mut changed, env, &["OTHER"]);
+    changed.run(20);
+    changed.ok(roll_back(env, None));
+    changed.run(20);
+    assert_eq!(keys_in_use(&changed, env), [1].into());
 
     restarted.apply(requiring("2", &["KEY"])).expect("accepted");
     restarted.run(20);

@@ -98,12 +98,20 @@ pub(crate) async fn start(write: Write<ProcessSelection>, env: EnvironmentRef) -
 }
 
 /// `POST …/restart`
-pub(crate) async fn restart(write: Write<RestartRequest>, env: EnvironmentRef) -> Result<Command> {
+pub(crate) async fn restart(write: Write<RestartRequest>, env: EnvironmentRef) -> Result<Prepared> {
+    let mut warnings = Vec::new();
+    if write.state.secrets_kept_by_restart(env.id).is_some() {
+        warnings.push(
+            "this keeps the secrets that are serving, and not those of the deploy that failed".to_owned(),
+        );
+    }
+
     let ports = ports::now(&write.http);
-    Ok(Command::Deploy(match write.body.process {
+    let command = match write.body.process {
         Some(process) => DeployCommand::RestartProcess { env: env.id, process, ports },
         None => DeployCommand::Restart { env: env.id, ports },
-    }))
+    };
+    Ok(Prepared::from(Command::Deploy(command)).with_warnings(warnings))
 }
 
 /// `GET …/rollback`: describes what a rollback would change.
@@ -122,6 +130,11 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
             &current.manifest.routes,
             &target.manifest.routes,
         ));
+    }
+
+    for process in state.scaled_back_by_rollback(env.id, &target.manifest) {
+        warnings
+            .push(format!("{process} goes back to one instance, because a second one would split its data"));
     }
 
     // After a deploy that changed only secrets, a user who names no release probably wants to undo just that change.

@@ -202,7 +202,7 @@ async fn deploys_of_another_environment_stay_hidden() {
 #[tokio::test]
 async fn deploy_names_an_instance_that_was_killed_after_it() {
     let api = TestServer::with_shop().await;
-    let old = run(&api, vec![Change::Booting, Change::Ready]).await;
+    let old = run(&api, vec![Change::Preparing, Change::Booting]).await;
     succeed(&api).await;
     api.apply("registry.test/shop:2").await;
     api.submit(Command::Instance(InstanceCommand::Drain { instance: old })).await;
