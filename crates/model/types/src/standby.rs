@@ -91,7 +91,7 @@ pub struct PrimaryStatus {
     pub link: Link,
     /// The WAL that the standby has not replayed, while it is connected.
     pub lag: Option<ByteSize>,
-    /// Whether an unlogged table may have rows. A promotion empties such tables.
+    /// Whether an unlogged table may have rows, or a sequence is unlogged. A promotion resets both.
     pub has_unlogged_rows: bool,
     /// Whether it has logical replication slots. A standby has no copy of them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -111,7 +111,7 @@ pub enum Link {
     Proven,
     /// The primary has no clients any more, and the standby has all its WAL.
     Yielded,
-    /// The primary does not yield, because unlogged tables have rows.
+    /// The primary does not yield, because it has unlogged rows or sequences.
     KeepsUnloggedRows,
     /// Commits wait for it, and it has confirmed nothing for [`PEER_SILENCE`].
     Silent,

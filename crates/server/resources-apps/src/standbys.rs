@@ -111,10 +111,7 @@ fn preview_promotion(state: &State, primary: &Volume, planned: &PlannedPromotion
     let mut preview = ActionPreview {
         will: vec![format!("This makes the standby on {to} the primary of {name}.")],
         touches: vec![format!("Only the database {} is affected.", primary.label)],
-        irreversible: vec![
-            format!("The data on {from} is fenced, and never used again."),
-            "Unlogged sequences begin again at their first value.".to_owned(),
-        ],
+        irreversible: vec![format!("The data on {from} is fenced, and never used again.")],
         invariants: vec![
             proof(
                 NO_COMMIT_IS_LOST,
@@ -143,11 +140,13 @@ fn preview_promotion(state: &State, primary: &Volume, planned: &PlannedPromotion
             preview.will.push(format!(
                 "The primary on {from} does not serve. If it still runs, it can acknowledge no commit."
             ));
-            preview.irreversible.push("Unlogged tables are empty afterwards, as after a crash.".to_owned());
+            preview
+                .irreversible
+                .push("Unlogged tables and sequences are reset, as after a crash.".to_owned());
         }
     }
     if planned.kind == PromotionKind::Switchover && planned.has_unlogged_rows {
-        preview.irreversible.push("Unlogged tables have rows, and are empty afterwards.".to_owned());
+        preview.irreversible.push("It has unlogged rows or sequences, which are reset.".to_owned());
         let type_this = "empty unlogged tables".to_owned();
         preview.overrides.push(Override { invariant: KEEPS_UNLOGGED_ROWS.to_owned(), type_this });
     }

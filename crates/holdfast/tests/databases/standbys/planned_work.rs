@@ -46,8 +46,9 @@ fn new_cap_and_drain_switch_over_unless_unlogged_tables_have_rows() -> Outcome {
     assert_eq!(cluster.sql("prod", "select count(*) from carts")?, "100");
 
     let explanation = || cluster.hosts.cli(&["db", "promote", "--explain"]).ok();
-    cluster
-        .wait("the warning", || explanation().filter(|it| it.stdout.contains("Unlogged tables have rows")))?;
+    cluster.wait("the warning", || {
+        explanation().filter(|it| it.stdout.contains("It has unlogged rows or sequences"))
+    })?;
     cluster.guarded(&["db", "promote"])?.executed()?;
     assert_eq!(cluster.sql("prod", "select count(*) from carts")?, "0");
     cluster.wait_writing(&[0, 1, 2])?;
@@ -68,16 +69,16 @@ fn move_switches_over_and_unlogged_rows_hold_up_a_drain() -> Outcome {
         &["the standby of db", "a former primary of db", "successor has every commit"],
     );
 
-    cluster.sql("prod", "create unlogged table carts as select 1 as id")?;
+    cluster.sql("prod", "create unlogged sequence tickets; select nextval('tickets')")?;
     cluster.superuser("select 1 from pg_create_logical_replication_slot('search', 'pgoutput')")?;
     cluster.run(&["nodes", "drain", &Hosts::name(second.primary), "--no-wait"])?;
     let says_why = |notes: &String| {
-        notes.contains("would empty the unlogged tables and drop the logical replication slots of db")
+        notes.contains("would reset the unlogged data and drop the logical replication slots of db")
     };
     cluster.wait("the reason", || Some(cluster.hosts.run(&["nodes"]).ok()?.stderr).filter(says_why))?;
     cluster.wait_writing(&[second.standby, second.third()])?;
     assert_eq!(cluster.wait_safe()?, second);
-    assert_eq!(cluster.sql("prod", "select count(*) from carts")?, "1");
+    assert_eq!(cluster.sql("prod", "select nextval('tickets')")?, "2");
     cluster.check_rows()
 }
 

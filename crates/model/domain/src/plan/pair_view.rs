@@ -40,7 +40,7 @@ pub struct PlannedPromotion {
     pub kind: PromotionKind,
     /// The node of the standby.
     pub to: NodeId,
-    /// Whether the primary is known to have rows in unlogged tables, which the promotion empties.
+    /// Whether the primary is known to have unlogged rows or sequences, which the promotion resets.
     pub has_unlogged_rows: bool,
     /// Whether the primary is known to have logical replication slots, which the promotion drops.
     pub has_logical_slots: bool,

@@ -266,8 +266,8 @@ impl<'a> Inventory<'a> {
     pub(super) fn switchover_loss(&self, name: &Name) -> Option<&'static str> {
         let status = self.pair_named(name)?.primary_status()?;
         match (status.has_unlogged_rows, status.has_logical_slots) {
-            (true, true) => Some("empty the unlogged tables and drop the logical replication slots"),
-            (true, false) => Some("empty the unlogged tables"),
+            (true, true) => Some("reset the unlogged data and drop the logical replication slots"),
+            (true, false) => Some("reset the unlogged tables and sequences"),
             (false, true) => Some("drop the logical replication slots"),
             (false, false) => None,
         }
@@ -317,7 +317,9 @@ impl PairView<'_> {
                 Some(Link::Yielded) => {
                     return Some(Next::new(PairAction::Seal, "the standby has all its WAL"));
                 }
-                Some(Link::KeepsUnloggedRows) => return Some(Next::abandon("unlogged tables have rows")),
+                Some(Link::KeepsUnloggedRows) => {
+                    return Some(Next::abandon("it has unlogged rows or sequences"));
+                }
                 Some(Link::KeepsSlots) => return Some(Next::abandon("it has logical replication slots")),
                 Some(Link::Silent | Link::Broken | Link::Overridden) => {
                     return Some(Next::abandon("the standby has stopped confirming commits"));
