@@ -82,6 +82,7 @@ pub fn volume_plan() -> VolumePlan {
         replication: None,
         points: Default::default(),
         keeps_backup_base: true,
+        filled_from: Vec::new(),
         writer: None,
         sharers: Vec::new(),
         snapshot: Default::default(),

@@ -80,8 +80,8 @@ pub struct ApplyArgs {
     /// ends. Can be repeated. --yes does not imply this
     #[arg(long, value_name = "PORT")]
     pub take_port: Vec<u16>,
-    /// Accept that the files at this path are lost, although the process has a volume at another path. Can be repeated;
-    /// --yes includes this only while that volume does not exist
+    /// Accept that the files at this path are lost when an instance is replaced, from now on. Can be repeated. --yes does
+    /// not imply this
     #[arg(long, value_name = "PATH")]
     pub allow_ephemeral: Vec<String>,
     /// Let this new volume or database start empty, although the data of another one is left behind. Can be repeated.

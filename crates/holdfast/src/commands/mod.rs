@@ -35,6 +35,7 @@ mod images;
 mod incidents;
 mod init_from_compose;
 mod join_token;
+mod layers;
 mod login;
 mod logs;
 mod maintenance;
@@ -319,6 +320,12 @@ pub enum Daily {
     #[command(add = Uses::READ | Uses::ENV)]
     #[command(add = Listing::new(Group::AddressesAndData, 60))]
     Volumes(OptionalVerb<volumes::VolumesVerb>),
+    /// Get back files that an earlier instance has written outside of volumes
+    ///
+    /// The layer of an instance that was replaced or stopped is kept for 48 hours, unless its machine is short of room.
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::AddressesAndData, 65))]
+    Layers(OptionalVerb<layers::LayersVerb>),
     /// Move your app to another machine with its data, or show its moves
     ///
     /// The volumes are copied while the app runs. Then it stops for a moment, in which HTTP requests wait, and starts on
@@ -620,6 +627,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Secrets(OptionalVerb { verb }) => secrets::run(context, verb).await,
         Daily::Db(OptionalVerb { verb }) => db::run(context, verb).await,
         Daily::Volumes(OptionalVerb { verb }) => volumes::run(context, verb).await,
+        Daily::Layers(OptionalVerb { verb }) => layers::run(context, verb).await,
         Daily::Move(args) => moves::run(context, args).await,
         Daily::Backups(OptionalVerb { verb }) => backups::run(context, verb).await,
 

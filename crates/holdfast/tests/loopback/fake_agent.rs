@@ -77,6 +77,7 @@ async fn renew_lease(agent: NodeClient, volumes: Option<NodeVolumes>) {
         volumes,
         microvms: None,
         no_user_namespaces: None,
+        layers: Vec::new(),
         builds: None,
         instance_sources_digest: None,
         answers: None,

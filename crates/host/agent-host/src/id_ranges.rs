@@ -5,12 +5,12 @@
 //!  instances/<id>/id-range ──link──▶ the same, as long as the instance has a directory
 //! ```
 //! An environment keeps its range, also without instances, until no range is left that was never given out. Then the
-//! oldest range that nothing holds passes to a new environment. The links are not synced: no file that outlasts a power
-//! cut has an id of a range, so a range that is forgotten then is simply free.
+//! oldest range that nothing holds passes to a new environment. The link of an environment is synced, because the
+//! files in its layers have ids of its range, and outlast a power cut.
 
 use crate::{
     paths::{AgentPaths, InstancePaths},
-    user_namespace::RANGE_IDS,
+    user_namespace::{DIRECT_IDS, RANGE_IDS},
 };
 use holdfast_types::EnvId;
 use parking_lot::Mutex;
@@ -57,6 +57,7 @@ impl IdRanges {
                 fs::create_dir_all(&self.paths.id_ranges)?;
                 let first = self.free_range(usable())?;
                 write_link(&record, first)?;
+                fs::File::open(&self.paths.id_ranges)?.sync_all()?;
                 first
             }
         };
@@ -99,6 +100,14 @@ impl IdRanges {
         let users = entries("/proc".as_ref())?.into_iter().filter_map(|dir| Some(dir.metadata().ok()?.uid()));
         Ok(of_instances.chain(users.map(|id| id - id % RANGE_IDS)).collect())
     }
+}
+
+/// The id that a container has seen for the owner of a file in its layer, whichever range it had; `None` for a large id.
+pub fn id_inside(on_host: u32) -> Option<u32> {
+    if !IDS.contains(&on_host) {
+        return Some(on_host);
+    }
+    Some(on_host % RANGE_IDS).filter(|id| *id < DIRECT_IDS)
 }
 
 /// Returns the first ids of the ranges that this machine has and has not given out otherwise, in ascending order.

@@ -4,6 +4,8 @@
 //! the helper processes. Control groups, `/run` and the firewall table use a name that is derived from the data
 //! directory, so that several agents on one machine do not interfere.
 
+pub use holdfast_volume_pool::Lifetime;
+
 use holdfast_types::InstanceId;
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -24,6 +26,8 @@ pub struct AgentPaths {
     pub deliveries: PathBuf,
     /// One directory per instance.
     pub instances: PathBuf,
+    /// The writable layers of instances that have ended.
+    pub layers: PathBuf,
     /// Encrypted copies of secrets.
     pub sealed: PathBuf,
     /// Encrypted copies of registry logins.
@@ -61,6 +65,7 @@ impl AgentPaths {
             logs: data.join("logs"),
             deliveries: data.join("deliveries"),
             instances: data.join("instances"),
+            layers: data.join("layers"),
             sealed: data.join("sealed"),
             logins: data.join("logins"),
             stores: data.join("backup-stores"),
@@ -129,13 +134,12 @@ pub struct InstancePaths {
     pub staged_mounts: PathBuf,
     /// Mount point of its scratch file system; a plain directory on a host that cannot make one.
     pub disk: PathBuf,
-    /// Files that the current run has written over its image.
+    /// Files that the instance has written over its image.
     pub scratch: PathBuf,
     /// The work directory that overlayfs needs beside the scratch layer.
     pub scratch_work: PathBuf,
-    /// While this file exists, the next run gets the scratch layer of the last one. It is in the scratch file system, which
-    /// a reboot discards.
-    pub scratch_kept: PathBuf,
+    /// While this file exists, the next run ends a sleep, and gets the temporary files of the last one too.
+    pub asleep: PathBuf,
     /// The file that `conmon` writes output to.
     pub log: PathBuf,
     /// The file that `conmon` writes to next; `conmon` defines its name.
@@ -160,7 +164,7 @@ impl InstancePaths {
             disk: dir.join("disk"),
             scratch: dir.join("disk/scratch"),
             scratch_work: dir.join("disk/scratch.work"),
-            scratch_kept: dir.join("disk/kept"),
+            asleep: dir.join("disk/kept"),
             log: dir.join("log"),
             log_next: dir.join("log.tmp"),
             logs: dir.join("logs"),

@@ -23,6 +23,8 @@ use std::{
 pub struct Upper<'a> {
     pub dir: &'a Path,
     pub work: &'a Path,
+    /// `fsync` and unmounting do not wait for the disk, because the layer is deleted after the run.
+    pub is_volatile: bool,
 }
 
 /// Options of a writable mount:
@@ -30,7 +32,6 @@ pub struct Upper<'a> {
 /// - `index` and `metacopy` off: layers can be combined freely, independent of the kernel's defaults.
 const WRITABLE: [(&str, &str); 3] = [("redirect_dir", "on"), ("index", "off"), ("metacopy", "off")];
 
-/// `fsync` and unmounting do not wait for the disk: the writable layer is deleted after the run.
 const VOLATILE: &str = "volatile";
 
 /// Mounts layers, lowest first, at `target`.
@@ -74,7 +75,9 @@ fn detached(layers: &[PathBuf], upper: Option<Upper<'_>>) -> Result<OwnedFd, Err
         for (key, value) in WRITABLE {
             fsconfig_set_string(&context, key, value)?;
         }
-        fsconfig_set_flag(&context, VOLATILE)?;
+        if upper.is_volatile {
+            fsconfig_set_flag(&context, VOLATILE)?;
+        }
     }
 
     fsconfig_create(&context)?;
@@ -102,7 +105,10 @@ fn attach_by_handles(layers: &[PathBuf], upper: Option<Upper<'_>>, target: &Path
         Some(upper) => {
             let (dir, dir_path) = by_handle(upper.dir)?;
             let (work, work_path) = by_handle(upper.work)?;
-            options.push_str(&format!(",upperdir={dir_path},workdir={work_path},{VOLATILE}"));
+            options.push_str(&format!(",upperdir={dir_path},workdir={work_path}"));
+            if upper.is_volatile {
+                options.push_str(&format!(",{VOLATILE}"));
+            }
             for (key, value) in WRITABLE {
                 options.push_str(&format!(",{key}={value}"));
             }
@@ -154,7 +160,7 @@ mod tests {
             assert_eq!(fs::read_to_string(root.join("all")).expect("readable"), "127", "the highest counts");
             assert_eq!(fs::read_dir(root).expect("readable").count(), layers.len() + 1);
         };
-        let upper = Upper { dir: &dir_, work: &work };
+        let upper = Upper { dir: &dir_, work: &work, is_volatile: true };
         for by_handles in [false, true] {
             if by_handles {
                 attach_by_handles(&layers, Some(upper), &root).expect("mounted")

@@ -58,7 +58,7 @@ fn make_in_new_namespace(image: &UnpackedImage, tmp: &Path) -> Result<(), PullEr
     let private = MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM;
     rustix::mount::mount_change("/", private).map_err(io::Error::from)?;
 
-    rootfs::mount(&paths, &image.layers, None)?;
+    rootfs::mount(&paths, &image.layers, None, holdfast_agent_host::paths::Lifetime::OneRun)?;
     let mkfs_result = mkfs(&new_disk, &paths.root);
     unmount(&paths.root)?;
     mkfs_result?;

@@ -1,6 +1,6 @@
 //! The root file system of an instance: the read-only layers of its image, and an own scratch layer on top.
 //!
-//! Each run starts with an empty scratch layer, unless the instance wakes from sleep. No path inside the image is followed here.
+//! The caller decides what a run gets of the scratch layer of the last one. No path inside the image is followed here.
 //!
 //! For a user namespace the layers are idmapped, so all environments share them. The scratch layer is not: the overlay
 //! would silently be read-only. So its files have the host's ids, and so has everything that the agent sees in the root.
@@ -8,7 +8,7 @@
 use crate::overlayfs::{self, Upper};
 use holdfast_agent_host::{
     cleanup::{remove_tree, unmount},
-    paths::InstancePaths,
+    paths::{InstancePaths, Lifetime},
     user_namespace::{MountAccess, UserNamespace},
 };
 use rustix::{
@@ -33,26 +33,32 @@ pub struct View {
     _dir: OwnedFd,
 }
 
-/// Combines layers, lowest first, for an instance whose root is not mounted.
+/// Combines layers, lowest first, for an instance that has a directory.
 pub fn view(paths: &InstancePaths, layers: &[PathBuf]) -> io::Result<View> {
-    fs::create_dir_all(&paths.root)?;
-    let dir = overlayfs::view(layers, &paths.root)?;
+    let mount_point = paths.dir.join("image");
+    match fs::create_dir(&mount_point) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        _ => {}
+    }
+    let dir = overlayfs::view(layers, &mount_point)?;
     Ok(View { root: format!("/proc/self/fd/{}", dir.as_raw_fd()).into(), _dir: dir })
 }
 
 /// Mounts an instance's root file system: the image's `layers`, lowest first, with a writable scratch layer on top.
 ///
 /// With a `namespace`, this leaves a mount in [`InstancePaths::staged_mounts`] that the caller may remove.
-pub fn mount(paths: &InstancePaths, layers: &[PathBuf], namespace: Option<&UserNamespace>) -> io::Result<()> {
+pub fn mount(
+    paths: &InstancePaths,
+    layers: &[PathBuf],
+    namespace: Option<&UserNamespace>,
+    lifetime: Lifetime,
+) -> io::Result<()> {
     unmount(&paths.root)?;
     let scratch = &paths.scratch;
     let work = &paths.scratch_work;
     create_empty_dir(work)?;
     create_empty_dir(&paths.root)?;
-    // The marker file `scratch_kept` says that this run takes over the scratch layer of the last run.
-    if !paths.scratch_kept.exists() {
-        create_empty_dir(scratch)?;
-    }
+    fs::create_dir_all(scratch)?;
 
     // overlayfs takes the mode and owner of `/` from the scratch layer, so copy them from the image's uppermost layer.
     let uppermost = layers.last().ok_or_else(|| io::Error::other("the image has no layer"))?;
@@ -64,7 +70,11 @@ pub fn mount(paths: &InstancePaths, layers: &[PathBuf], namespace: Option<&UserN
         Some(namespace) => idmap(layers, &paths.staged_mounts.join("layers"), namespace)?,
         None => layers.to_vec(),
     };
-    overlayfs::attach(&layers, Upper { dir: scratch, work }, &paths.root)?;
+    overlayfs::attach(
+        &layers,
+        Upper { dir: scratch, work, is_volatile: lifetime == Lifetime::OneRun },
+        &paths.root,
+    )?;
 
     // Create `/tmp` if the image has none.
     let tmp = paths.root.join("tmp");

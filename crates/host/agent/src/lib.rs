@@ -23,6 +23,7 @@ mod exec_sessions;
 #[cfg(test)]
 mod fixtures;
 mod instance;
+mod kept_layers;
 #[cfg(test)]
 mod live;
 mod metrics;

@@ -440,6 +440,7 @@ fn current_lease(shared: &EdgeState, foreign_ports: &ForeignPorts) -> Lease {
         volumes: None,
         microvms: None,
         no_user_namespaces: None,
+        layers: Vec::new(),
         builds: None,
         instance_sources_digest: None,
         answers: None,

@@ -7,7 +7,11 @@
 //! A guest may send anything: its frames have at most [`FROM_GUEST_BYTES`], and [`Status::parse`] bounds every field.
 //! Guests outlive upgrades of the agent, so messages only ever gain fields with defaults.
 
-use crate::shared::{program_check::Unrunnable, volume_root::Owners};
+use crate::shared::{
+    layer::{FINDINGS_MAX, Finding, Keep, adopted::Adopted},
+    program_check::Unrunnable,
+    volume_root::Owners,
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -77,6 +81,8 @@ pub enum Request {
     Connect(SocketAddr),
     /// Freeze the volume with this [`Volume::id`] until the connection ends.
     Freeze(String),
+    /// The app has become ready, so what it writes from now on is not made by its start.
+    Ready,
     /// On the connection of a command: the rows and columns of its terminal.
     Resize(u16, u16),
     /// On the guest's connection: a signal for the app.
@@ -125,6 +131,9 @@ pub struct App {
     pub volumes: Vec<Volume>,
     /// `None`: it has only its loopback interface.
     pub network: Option<Network>,
+    /// What it gets of the files of its last run; `None` if it has only this run.
+    #[serde(default)]
+    pub keep: Option<Keep>,
 }
 
 /// The fields of OCI's `process` that Holdfast sets.
@@ -177,6 +186,12 @@ pub struct Volume {
     pub owners: Owners,
     /// The directory in the guest that fills it while it is empty, instead of that of the image.
     pub seed: Option<PathBuf>,
+    /// Present if it holds data that was in a layer.
+    #[serde(default)]
+    pub adopted: Option<Adopted>,
+    /// The serial numbers of the disks with the layers that fill it.
+    #[serde(default)]
+    pub layers: Vec<String>,
 }
 
 impl Volume {
@@ -225,8 +240,8 @@ pub struct Sample {
     pub oom_kills: u64,
     /// The state of the guest's scratch disk.
     pub scratch: Space,
-    /// The bytes of data there that are not temporary, and the directory with most of them.
-    pub written: (u64, String),
+    /// The data that the app has written there; `None` until the guest has looked.
+    pub data: Option<Vec<Finding>>,
     /// The rows of its TCP listeners, as in `/proc/net/tcp`.
     pub tcp: Vec<String>,
     /// The rows of the kernel's tables of UDP sockets.
@@ -319,7 +334,7 @@ impl Status {
             needed_memory,
             oom_kills,
             scratch,
-            written: (written_bytes, largest_dir),
+            data,
             tcp,
             udp,
             programs,
@@ -328,7 +343,11 @@ impl Status {
             ..
         } = &mut status.sample;
 
-        for number in [memory, needed_memory, oom_kills, written_bytes] {
+        data.iter_mut().for_each(|findings| findings.truncate(FINDINGS_MAX));
+        for number in [memory, needed_memory, oom_kills]
+            .into_iter()
+            .chain(data.iter_mut().flatten().map(|it| &mut it.bytes))
+        {
             *number = NUMBER_MAX.min(*number);
         }
         for space in volumes.values_mut().chain([scratch]) {
@@ -345,7 +364,6 @@ impl Status {
         if let Some(failure) = &mut status.failure {
             failure.text = shorten(&failure.text);
         }
-        *largest_dir = shorten(largest_dir);
         Some(status)
     }
 }

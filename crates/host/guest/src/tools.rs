@@ -2,7 +2,10 @@
 
 use crate::{
     init::disks,
-    shared::archive::{self, Owners},
+    shared::{
+        archive::{self, Owners},
+        layer::{Layer, Version},
+    },
 };
 use std::{
     fs::File,
@@ -16,7 +19,7 @@ use std::{
 pub const FAILED: i32 = 100;
 
 /// Runs `idle`, `pack PATH`, `unpack PATH`, `unpack-with-owners PATH` or `check`, and returns the exit code. Archives
-/// are on the standard streams.
+/// are on the standard streams. With `layer pack|list last|previous PATH`, the disk is the layer of a guest.
 ///
 /// # Errors
 /// The volume cannot be read or written, or the archive is invalid.
@@ -25,13 +28,15 @@ pub fn run(words: &[&str]) -> io::Result<i32> {
         ["idle"] => loop {
             std::thread::park();
         },
-        ["pack", path] => {
-            let mut to =
-                BufWriter::with_capacity(64 << 10, File::from(io::stdout().as_fd().try_clone_to_owned()?));
-            let top = mount()?;
-            archive::pack(&top, path.as_ref(), &mut to)?;
-            to.flush()?;
-            Ok(0)
+        ["pack", path] => write_output(|to| archive::pack(&mount()?, path.as_ref(), to)),
+        ["layer", action @ ("pack" | "list"), version, path] => {
+            let version = if version == "previous" { Version::BeforeReset } else { Version::Last };
+            disks::Disk::layer("volume0", Path::new("/tmp"))?;
+            let layer = Layer::open(Path::new("/tmp"))?;
+            write_output(|to| match action {
+                "list" => to.write_all(layer.list(version, path.as_ref())?.as_bytes()),
+                _ => layer.pack(version, path.as_ref(), to),
+            })
         }
         ["unpack", path] => unpack(path, Owners::Directory),
         ["unpack-with-owners", path] => unpack(path, Owners::Archive),
@@ -41,6 +46,13 @@ pub fn run(words: &[&str]) -> io::Result<i32> {
         },
         _ => Err(io::Error::other("this program is a part of the microVMs of Holdfast; its agent starts it")),
     }
+}
+
+fn write_output(write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<i32> {
+    let mut to = BufWriter::with_capacity(64 << 10, File::from(io::stdout().as_fd().try_clone_to_owned()?));
+    write(&mut to)?;
+    to.flush()?;
+    Ok(0)
 }
 
 /// Mounts the volume, and opens the directory that instances get.

@@ -55,7 +55,7 @@ pub use layout::{Image, RoundId, Snapshot};
 pub use outgoing::{Outgoing, RoundImage};
 pub use points::{PointPart, RemovablePoints};
 pub use pool::{Pool, cut_power, release};
-pub use scratch::{Scratch, ScratchUsage};
+pub use scratch::{Lifetime, Scratch, ScratchUsage};
 pub use snapshots::SnapshotStats;
 
 /// The name of the pool's directory in an agent's data directory.

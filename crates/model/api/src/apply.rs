@@ -25,7 +25,7 @@ pub struct ApplyRequest {
     /// Ports to claim although another program listens on them. The route gets each port when that program releases it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub take_ports: BTreeSet<u16>,
-    /// Paths that an image declares with `VOLUME`, and whose files may be lost; see `uncovered` in the plan.
+    /// Paths whose files may be lost from now on. No volume adopts data there; see also `uncovered` in the plan.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub allow_ephemeral: BTreeSet<String>,
     /// Volumes and databases that may start empty although data is left behind; see `empty_starts` in the plan.

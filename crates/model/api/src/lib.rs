@@ -43,6 +43,7 @@ mod images;
 mod incidents;
 mod instances;
 pub mod join_token_lifetimes;
+mod layers;
 pub mod local_socket;
 mod log_filter;
 mod log_merge;
@@ -151,6 +152,7 @@ pub use incidents::{
     IncidentDetail, IncidentRow, IncidentState, IncidentsQuery, SilenceRequest, incident_figures,
 };
 pub use instances::{ImagePull, InstanceRow, InstanceState, NodeInstances, PlacedInstance, percent};
+pub use layers::{AdoptRequest, LayerRow};
 pub use log_filter::{LogFilter, LogFilterTooLarge, visible_text};
 pub use log_merge::{MergedLines, OpenLog, merge_logs};
 pub use logs::{

@@ -314,6 +314,8 @@ mod tests {
             instance_sources: None,
             instance_sources_digest: None,
             wants_answers: false,
+            wants_data: false,
+            purged: Default::default(),
             renew_in: None,
             installer: Default::default(),
         })

@@ -346,6 +346,12 @@ pub struct LeaseAnswer {
     /// Whether the edge is to report what visitors get, and to request pages itself. Only for edges.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wants_answers: bool,
+    /// Whether the log takes reports of the data that instances have outside of volumes. Only for agents.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wants_data: bool,
+    /// The environments of the lease's layers that are gone for good. The agent deletes those layers.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub purged: BTreeSet<holdfast_types::EnvId>,
     /// When to renew next, unless something changes. Absent in small clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renew_in: Option<DurationMs>,

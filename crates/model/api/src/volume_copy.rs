@@ -6,7 +6,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
-use holdfast_types::{DurationMs, VolumeId, limits};
+use holdfast_types::{DurationMs, EnvId, InstanceId, Name, VolumeId, limits};
 use serde::{Deserialize, Serialize};
 use std::{
     fmt::Display,
@@ -63,13 +63,57 @@ pub enum Direction {
     Out,
 }
 
+/// The parameters of a read of a layer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LayerQuery {
+    /// The path in the instance; its root if empty.
+    pub path: String,
+    /// The files are those that the instance had before it got a fresh layer.
+    pub before_reset: bool,
+    /// The frames have a listing of the directory, as text, and no archive.
+    pub list: bool,
+    /// For an instance that has ended: the node that keeps its layer, as the list of layers names it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<Name>,
+    /// For such an instance: the number of its release, from the same list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<u32>,
+}
+
+/// What has the files of a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyOf {
+    /// A volume.
+    Volume(VolumeId),
+    /// The writable layer of an instance. Files are only copied out of it.
+    Layer(LayerRead),
+}
+
+/// A read of the writable layer of an instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LayerRead {
+    /// The instance that has written it.
+    pub instance: InstanceId,
+    /// The environment that the client may read. The agent refuses the layer of another one.
+    pub env: EnvId,
+    /// The number of the release that the client may read. The agent refuses the layer of another one too.
+    pub release: u32,
+    /// From [`LayerQuery::before_reset`].
+    pub before_reset: bool,
+    /// From [`LayerQuery::list`].
+    pub list: bool,
+}
+
 /// A request to an agent for a copy. It answers with frames, at the same path as for a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyAsk {
     /// The number to respond with.
     pub ask: u64,
-    /// The volume that files are copied into or out of.
-    pub volume: VolumeId,
+    /// What files are copied into or out of.
+    #[serde(flatten)]
+    pub of: CopyOf,
     /// Whether files go into the volume or out of it.
     pub direction: Direction,
     /// The path in the volume, from [`CopyQuery::path`].

@@ -394,6 +394,8 @@ proptest! {
             instance_sources: seed.some.then(|| ["192.0.2.7/32".parse().expect("a network")].into()),
             instance_sources_digest: seed.some.then(|| holdfast_types::Digest::from_sha256([7; 32])),
             wants_answers: false,
+            wants_data: false,
+            purged: Default::default(),
 renew_in: seed.some.then(|| holdfast_types::DurationMs::from_ms(u64::from(seed.small()))),
 installer: Default::default(),
         });

@@ -598,6 +598,8 @@ pub enum Event {
     Incident(crate::incidents::IncidentEvent),
     /// An environment was closed to its visitors, or opened again.
     Maintenance(crate::maintenance::MaintenanceEvent),
+    /// A volume has adopted data that an app wrote outside of volumes, or that has ended.
+    Data(crate::adopted_data::DataEvent),
 }
 
 impl Event {
@@ -701,6 +703,7 @@ impl Event {
             Self::SecondFactor(event) => event.describe(),
             Self::Incident(event) => event.describe(),
             Self::Maintenance(event) => event.describe(),
+            Self::Data(event) => event.describe(),
             Self::Stop(event) => event.describe(),
             Self::Image(event) => event.describe(),
             Self::Certificate(event) => (event.kind(), event.subject()),
@@ -723,6 +726,7 @@ const fn kind_of(change: &Change) -> &'static str {
         Change::Ended(_) => "run.ended",
         Change::Restarting => "instance.restarting",
         Change::Finished => "instance.finished",
+        Change::Wrote(_) => "instance.data_found",
     }
 }
 

@@ -240,6 +240,7 @@ impl Event {
 
             Self::Certificate(event) => class_of_certificate(event),
             Self::Config(event) => class_of_config(event),
+            Self::Data(_) => NOTABLE,
             Self::Git(event) => class_of_git(event),
             Self::Incident(event) => class_of_incident(&event.change),
             Self::Maintenance(MaintenanceEvent::Started { env, .. }) => MAJOR.charges_env(Kind::Other, *env),
@@ -268,7 +269,8 @@ const fn class_of_instance_change(change: &Change) -> Class<'static> {
         | Change::Stopped
         | Change::Collected
         | Change::Restarting
-        | Change::Finished => STEP,
+        | Change::Finished
+        | Change::Wrote(_) => STEP,
     }
 }
 

@@ -83,13 +83,18 @@
 //! - `Link::KeepsSlots`: the same.
 //! - `Volume.grows`: [`Event::feature`] asks for it in a new release. Until then `deploys/release_draft.rs` leaves it out.
 //! - `Snapshot.point`: only a plan with `VolumePlan.points` makes an agent set it.
+//! - `Event::Data`: [`Event::feature`]. Until then a deploy that would lose data outside of volumes is refused.
+//! - `Change::Wrote`: [`Event::feature`]. An agent reports it only after the answer to its lease has asked for it.
+//! - `Process.disposable`: [`Event::feature`] asks for it in a new release.
+//! - `Mount.adopted`: only `Event::Data` sets it.
+//! - `VolumePlan.filled_from`: the same.
 
 use crate::{
     decide::Rejection,
     event::{Event, Role},
     state::State,
 };
-use holdfast_types::{manifest, upgrade::ProgramVersion};
+use holdfast_types::{manifest, plan::Change, upgrade::ProgramVersion};
 
 /// All that a minor version has added, and that older versions cannot read, cannot enforce, or would fold differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,8 +170,9 @@ impl Event {
         match self {
             Self::FormatRaised { format } => *format >= Feature::V1_2.format(),
             Self::Volume(event) if event.is_of_point() => true,
+            Self::Data(_) | Self::InstanceChanged { change: Change::Wrote(_), .. } => true,
             Self::ReleaseCreated { manifest, .. } => {
-                manifest.volumes.iter().any(manifest::Volume::is_new_in_1_2) || manifest.has_pull_policies()
+                manifest.volumes.iter().any(manifest::Volume::is_new_in_1_2) || manifest.has_pull_policies() || manifest.workloads().any(|(_, workload)| !workload.disposable.is_empty())
             }
             _ => false,
         }

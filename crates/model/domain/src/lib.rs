@@ -26,6 +26,7 @@
 //! Servers of an earlier release cannot read new events. Name them in [`Event::feature`], so that they wait until the
 //! upgrade is finalised.
 
+pub mod adopted_data;
 mod alert_kinds;
 mod alert_routing;
 pub mod allowances;

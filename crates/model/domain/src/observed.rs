@@ -85,6 +85,8 @@ pub struct RoleStatus {
     pub instance_sources: Option<Arc<BTreeSet<IpPrefix>>>,
     /// The node's room for volumes and their usage; `None` for an edge.
     pub volumes: Option<Arc<NodeVolumes>>,
+    /// The layers that the node keeps of instances that have ended.
+    pub layers: Arc<Vec<holdfast_types::layer::KeptLayer>>,
     /// Whether it can run microVMs; `None` if it has not said. Only new instances depend on it.
     pub microvms: Option<Arc<Support>>,
     /// Present if it cannot put containers into user namespaces. Only new instances depend on it.

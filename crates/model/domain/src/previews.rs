@@ -6,6 +6,7 @@
 //!   clock have advanced by it. So a clock that jumps counts for nothing, and neither does downtime.
 
 use crate::{
+    adopted_data::DataCommand,
     apps::decide::deletion,
     decide::{Command, Context, Decision, Rejection, at_most, dispatch, done, missing},
     deploys::{DeployCommand, requirements},
@@ -113,7 +114,10 @@ pub(crate) fn decide(
 /// The org and the environment of a command that applies a manifest, or builds for one.
 fn target(command: &Command) -> Option<(OrgId, EnvLabel)> {
     let deploy = match command {
-        Command::Preview(PreviewCommand::Apply { apply, .. }) => return target(apply),
+        Command::Preview(PreviewCommand::Apply { apply, .. })
+        | Command::Data(DataCommand::Apply { apply, .. }) => {
+            return target(apply);
+        }
         Command::Secrets(SecretsCommand::Prepare(preparation)) => preparation.apply.as_ref()?,
         Command::Deploy(deploy) => deploy,
         Command::Run(RunCommand::Build { org, label, .. }) => return Some((*org, label.clone())),
@@ -161,6 +165,7 @@ fn check_secrets(apply: &Command) -> Result<(), Rejection> {
         Command::Secrets(SecretsCommand::Prepare(preparation)) => {
             (preparation.apply.as_ref(), preparation.set.keys().collect())
         }
+        Command::Data(DataCommand::Apply { apply, .. }) => return check_secrets(apply),
         Command::Deploy(deploy) => (Some(deploy), BTreeSet::new()),
         _ => return Ok(()),
     };

@@ -1,6 +1,6 @@
 //! What an agent has noticed about an instance, as its lease reports it.
 
-use crate::{Name, manifest::RouteMode, web_port::WrongPort};
+use crate::{Name, layer::DataPath, manifest::RouteMode, web_port::WrongPort};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -13,6 +13,9 @@ pub struct InstanceNote {
     /// and a server of version 1.0 would refuse a lease with a kind that it does not know.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wrong_port: Option<WrongPort>,
+    /// For [`NoteKind::LostAtRestart`]: the data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub data: Vec<DataPath>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +33,7 @@ pub enum NoteKind {
     WrongProtocol { host: String },
     /// The port behind a TCP or UDP route is not open.
     PortClosed { mode: RouteMode, port: Name },
-    /// The instance has written data outside of a volume.
+    /// The instance has written data outside of a volume, and the log cannot record that before an upgrade is finalised.
     LostAtRestart,
     /// The instance has tried to connect to a host or to cloud metadata.
     ConnectionsRefused,
@@ -42,7 +45,7 @@ pub enum NoteKind {
 
 impl InstanceNote {
     pub fn new(kind: NoteKind, text: impl Into<String>) -> Self {
-        Self { kind, text: text.into(), wrong_port: None }
+        Self { kind, text: text.into(), wrong_port: None, data: Vec::new() }
     }
 
     /// The note about an app that listens in the wrong place.

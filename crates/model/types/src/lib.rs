@@ -28,6 +28,7 @@ mod id;
 pub mod image;
 mod instance_note;
 mod label;
+pub mod layer;
 pub mod limits;
 #[warn(missing_docs)]
 pub mod maintenance;
@@ -53,6 +54,7 @@ mod route;
 pub mod run;
 pub mod secret_file;
 pub mod secret_reference;
+pub mod shell;
 mod signal;
 mod size;
 pub mod sleep;

@@ -217,6 +217,10 @@ pub struct Process {
     /// Directories in memory, with their sizes. What is in them counts against `memory`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tmpfs: BTreeMap<String, ByteSize>,
+    /// Paths whose files may be lost when an instance is replaced. Holdfast adopts no data there, and gives an image's
+    /// `VOLUME` there no volume.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub disposable: BTreeSet<String>,
     /// More entries of `/etc/hosts`: names with their addresses.
     #[serde(default, skip_serializing_if = "is_default")]
     pub extra_hosts: BTreeMap<String, std::net::IpAddr>,
@@ -333,6 +337,7 @@ impl Process {
             hostname: None,
             aliases: BTreeSet::new(),
             tmpfs: BTreeMap::new(),
+            disposable: BTreeSet::new(),
             extra_hosts: BTreeMap::new(),
             runtime: Runtime::default(),
             database: None,

@@ -427,6 +427,8 @@ pub enum Change {
     Restarting,
     /// The process exited with 0, and its `restart` says that it is not started again.
     Finished,
+    /// The instance has this data outside of its volumes, and no other. That is no change of its state.
+    Wrote(Vec<crate::layer::DataPath>),
 }
 
 /// The closed set of reasons why an instance is not running.
@@ -595,6 +597,9 @@ pub struct Lease {
     /// Room for volumes, and their usage. Agents only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes: Option<NodeVolumes>,
+    /// The layers that it keeps of instances that have ended. Agents only.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub layers: Vec<crate::layer::KeptLayer>,
     /// Whether it can run microVMs. Agents only; absent while one finds out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub microvms: Option<Support>,

@@ -30,12 +30,15 @@ pub struct Mount {
     /// Set if other instances may have the volume at the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sharing: Option<Sharing>,
+    /// Set if the volume holds data that instances had in their layers. The app finds it where it was.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopted: Option<Box<crate::layer::DataPath>>,
 }
 
 impl Mount {
     /// A volume that the instance has to itself, with the usual owner.
     pub fn new(volume: VolumeId, path: &str) -> Self {
-        Self { volume, path: path.to_owned(), owner: None, sharing: None }
+        Self { volume, path: path.to_owned(), owner: None, sharing: None, adopted: None }
     }
 
     /// Whether two instances must not run at once with these mounts.
@@ -102,6 +105,9 @@ pub struct VolumePlan {
     /// Whether the snapshot of its last backup stays in the pool, so that the next backup reads only what has changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_backup_base: bool,
+    /// The instances whose layers fill it before its first use. The node keeps those layers until then.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub filled_from: Vec<InstanceId>,
     /// Present if its database is a standby, or has or had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,

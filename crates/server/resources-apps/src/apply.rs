@@ -7,7 +7,8 @@ use crate::{
     routes::{self, ports},
     secrets, standbys,
     undone_changes::{self, Applier},
-    variables, volumes,
+    variables,
+    volumes::{self, adoption},
 };
 use axum::{
     extract,
@@ -17,8 +18,8 @@ use holdfast_api::{
     ApplyRequest, HIDDEN_FILE, PlanAnswer, PlanQuery, Problem, ReleaseManifest, memory_caps::with_unused,
 };
 use holdfast_domain::{
-    Author, Command, Context, DeployCommand, Draft, Ports, Rejection, State, memory_caps::shortage_after,
-    routes::ports::PortRefusal, state::Environment,
+    Author, Command, Context, DeployCommand, Draft, Event, Ports, Rejection, State,
+    memory_caps::shortage_after, routes::ports::PortRefusal, state::Environment,
 };
 use holdfast_server_http::{
     Caller, Http, Path, Prepared, Query, RawRequest, Read, Result, Versioned, image_pinning, instance_access,
@@ -95,6 +96,7 @@ pub(crate) async fn prepare(
     let state = http.core.state();
     volumes::empty_starts::check(&state, org, &request)?;
     volumes::uncovered::check(&state, org, &request, &images)?;
+    adoption::check_before_finalising(http, org, &request, &images)?;
     // A manifest without a draft needs no check here, because the decision refuses it later.
     if let Ok(draft) = state.draft(org, &request.env, &request.manifest, &images, ports::now(http).edges) {
         undone_changes::check_routes(&state, &Applier::new(&state, author, org, &request), &draft.manifest)?;
@@ -113,9 +115,13 @@ pub(crate) async fn prepare(
     let expires = request.expires;
     let project = request.project.clone();
     let given_secrets = request.secrets.clone();
+    let disposable = request.allow_ephemeral.clone();
     let apply = Command::Deploy(command(http, org, request, images).await);
     let prepared = secrets::with_generated(http, apply, given_secrets).await?;
-    Ok(prepared.map(|apply| projects::with_project(previews::with_expiry(apply, expires), project)))
+    Ok(prepared.map(|apply| {
+        let apply = projects::with_project(previews::with_expiry(apply, expires), project);
+        adoption::with_adoption(http, apply, disposable)
+    }))
 }
 
 /// Overwrites the files of a planned manifest if the caller may not read the files of the environment's releases.
@@ -202,13 +208,18 @@ pub(crate) async fn plan(
     let draft = state.draft(org, &request.env, &request.manifest, &images, ports.edges);
 
     // The command is decided but not submitted, so that the plan is refused whenever the apply would be.
+    adoption::check_before_finalising(http, org, &request, &images)?;
     let apply =
         DeployCommand::Apply { org, env: request.env.clone(), manifest: requested_manifest, images, ports };
     let command = previews::with_expiry(Command::Deploy(apply), request.expires);
+    let command = adoption::with_adoption(http, command, request.allow_ephemeral.clone());
     instance_access::check_command(http, caller, &command).await?;
-    let memory_warning = check_decision(http, caller, org, &command)?;
+    let Checked { events, memory_warning } = check_decision(http, caller, org, &command)?;
     let Draft { declared, mut manifest, images, mut warnings } =
         draft.map_err(|error| submission::would_be_refused(&error))?;
+    let adoptions = adoption::planned(&events);
+    adoptions.complete(&mut manifest, None);
+    warnings.extend(adoption::warnings(&adoptions));
 
     let env = existing_env(&state, org, &request).map(Arc::as_ref);
     // A caller who may not read the files of earlier releases must not learn from the plan whether they are equal.
@@ -227,7 +238,7 @@ pub(crate) async fn plan(
     warnings.extend(updates.warnings);
     warnings.extend(manifest_diff::warnings(&state, env, &manifest, &images));
     let observed = http.core.heartbeats().snapshot();
-    warnings.extend(volumes::warnings::of_apply(&state, &observed, env_id, &manifest, &images));
+    warnings.extend(volumes::warnings::of_apply(&state, &observed, env_id, &manifest, &images, &adoptions));
     warnings.extend(volumes::hidden_files::of_apply(http, caller, org, env_id, &manifest, &images).await);
     warnings.extend(volumes::store_check::of_apply(http, &state, org, &request).await);
     warnings.extend(microvms::warnings(&state, &observed, (org, &request.env, env_id), &manifest));
@@ -318,14 +329,15 @@ fn has_release(
     })
 }
 
-/// Decides a command without submitting it, and returns its rejection as an error. Returns a warning if the hosts have
-/// too little memory for it.
-pub(crate) fn check_decision(
-    http: &Http,
-    caller: &Caller,
-    org: OrgId,
-    command: &Command,
-) -> Result<Option<String>> {
+/// A command that would be accepted.
+pub(crate) struct Checked {
+    events: Vec<Event>,
+    /// Present if the hosts have too little memory for it.
+    memory_warning: Option<String>,
+}
+
+/// Decides a command without submitting it, and returns its rejection as an error.
+pub(crate) fn check_decision(http: &Http, caller: &Caller, org: OrgId, command: &Command) -> Result<Checked> {
     let now = http.core.now();
     let actor = caller.actor();
     let judged = Some(caller.judged);
@@ -344,8 +356,8 @@ pub(crate) fn check_decision(
         }
     };
 
-    let Some(env) = decision.done.env else { return Ok(None) };
-    let Some(shortage) = shortage_after(&state, env, &decision.events, &context) else { return Ok(None) };
-    let unused_memory = memory_caps::unused(http, caller, org);
-    Ok(Some(memory_caps::warning(&shortage, &unused_memory)))
+    let shortage = decision.done.env.and_then(|env| shortage_after(&state, env, &decision.events, &context));
+    let memory_warning =
+        shortage.map(|it| memory_caps::warning(&it, &memory_caps::unused(http, caller, org)));
+    Ok(Checked { events: decision.events, memory_warning })
 }

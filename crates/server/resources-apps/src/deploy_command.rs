@@ -1,6 +1,6 @@
 //! Checks a manifest and makes the command that deploys it, for every operation that starts a deploy.
 
-use crate::routes::ports;
+use crate::{routes::ports, volumes::adoption};
 use holdfast_api::{ApplyRequest, Code, HIDDEN_FILE, Problem};
 use holdfast_domain::{Command, DeployCommand, Ports, State, secrets::SecretsCommand, state::Environment};
 use holdfast_server_http::{Http, Result, refused, submission};
@@ -10,7 +10,7 @@ use holdfast_types::{
     limits,
     manifest::{Manifest, RouteUrls},
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// The command that applies a changed copy of an environment's manifest, with these images.
 ///
@@ -24,7 +24,8 @@ pub(crate) async fn derived_command(
 ) -> Result<Command> {
     let state = http.core.state();
     let Some(env) = existing_env_id(&state, org, &request) else {
-        return Ok(Command::Deploy(command(http, org, request, images).await));
+        let apply = Command::Deploy(command(http, org, request, images).await);
+        return Ok(adoption::with_adoption(http, apply, BTreeSet::new()));
     };
     if let Some(route) = state.routes_closed_by_failure(env).first() {
         let name = &route.matches;
@@ -34,8 +35,13 @@ pub(crate) async fn derived_command(
         return Err(refused(Code::Conflict, detail).with_hint(hint));
     }
 
+    adoption::check_before_finalising(http, org, &request, &images)?;
     let apply = Box::new(command(http, org, request, images).await);
-    Ok(Command::Secrets(SecretsCommand::ApplyDerived { env, apply }))
+    Ok(adoption::with_adoption(
+        http,
+        Command::Secrets(SecretsCommand::ApplyDerived { env, apply }),
+        BTreeSet::new(),
+    ))
 }
 
 /// The command that applies a manifest with these images.

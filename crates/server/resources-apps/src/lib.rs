@@ -19,6 +19,7 @@ mod instance_state;
 pub mod instances;
 mod keeping;
 mod kept_images;
+mod layers;
 mod logs;
 mod maintenance;
 pub mod manifest_diff;
@@ -108,6 +109,8 @@ handlers! {
     VOLUME_GROW: write(volumes::grow),
     VOLUME_ATTACH: write(volumes::attach),
     VOLUME_DETACH: write(volumes::detach),
+    ADOPT: write(volumes::adoption::adopt),
+    LAYERS: read(layers::list),
     VOLUME_TASK: write(volumes::request),
     VOLUME_RESTORE: guarded(volumes::restore_delete::restore),
     DATABASE_RESTORE: write(databases::restore_beside),
@@ -174,6 +177,7 @@ handlers! {
     ASK: custom(logs::answer),
     ASK_INPUT: custom(volumes::copy::input),
     ASK_SESSION: custom(exec::answer),
+    LAYER_COPY_OUT: custom(layers::copy_out),
     VOLUME_COPY_OUT: custom(volumes::copy::out),
     VOLUME_COPY_IN: custom(volumes::copy::into),
     MICROVMS: read(microvms::list),

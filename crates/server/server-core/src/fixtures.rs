@@ -91,6 +91,7 @@ pub fn empty_lease(role: NodeRole) -> Lease {
         volumes: None,
         microvms: None,
         no_user_namespaces: None,
+        layers: Vec::new(),
         builds: None,
         instance_sources_digest: None,
         answers: None,

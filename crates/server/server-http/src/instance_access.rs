@@ -20,6 +20,7 @@ use futures_util::future::BoxFuture;
 use holdfast_api::{Code, operation::Exposure};
 use holdfast_domain::{
     Command, DeployCommand, State,
+    adopted_data::DataCommand,
     git::{GitCommand, GitStep},
     previews::PreviewCommand,
     runs::{Cause, RunCommand},
@@ -266,9 +267,9 @@ impl<'a> Targets<'a> {
             Command::Undelete(command) => self.add_undelete(command),
             Command::Volume(command) => self.add_volume(command),
 
-            Command::FromProject { apply, .. } | Command::Preview(PreviewCommand::Apply { apply, .. }) => {
-                self.add_command(apply);
-            }
+            Command::FromProject { apply, .. }
+            | Command::Preview(PreviewCommand::Apply { apply, .. })
+            | Command::Data(DataCommand::Apply { apply, .. }) => self.add_command(apply),
 
             // These run no code of the caller in an environment, and read no data there.
             Command::Preview(PreviewCommand::Age { .. })
@@ -279,6 +280,7 @@ impl<'a> Targets<'a> {
             | Command::Certificate(_)
             | Command::Cluster(_)
             | Command::Config(_)
+            | Command::Data(_)
             | Command::Domain(_)
             | Command::Grant(_)
             | Command::Image(_)

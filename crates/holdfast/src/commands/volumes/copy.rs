@@ -2,7 +2,9 @@
 
 use super::Target;
 use crate::{context::Context, failure::Failure};
+use bytes::Bytes;
 use clap::Args;
+use futures_util::Stream;
 use holdfast_api::{
     ClientError, Code, Outcome, Problem,
     volume_copy::{self, CopyQuery},
@@ -109,23 +111,39 @@ pub(super) async fn run_out(
 ) -> Result<(), Failure> {
     let (target, query) = parse_target(context, &from).await?;
     let query = CopyQuery { snapshot, backup, ..query };
-    if is_standard(&to) && io::stdout().is_terminal() {
+    check_destination(&to)?;
+    let frames = context.client.copy_out(&target.path(), &query).await.map_err(Failure::of_read)?;
+    receive(context, frames, &from, &to, target.command("show")).await
+}
+
+/// Refuses to write an archive to a terminal.
+pub(crate) fn check_destination(to: &Path) -> Result<(), Failure> {
+    if is_standard(to) && io::stdout().is_terminal() {
         return Err(Failure::usage(
             "standard output is a terminal",
             "redirect it to a file, or name a directory",
         ));
     }
+    Ok(())
+}
 
-    let frames = context.client.copy_out(&target.path(), &query).await.map_err(Failure::of_read)?;
-    let destination = to.clone();
+/// Stores the files in these frames, and says so. `from` is what the user has named, and `hint` the way on after a failure.
+pub(crate) async fn receive(
+    context: &Context,
+    frames: impl Stream<Item = Result<Bytes, ClientError>> + Send + 'static,
+    from: &str,
+    to: &Path,
+    hint: String,
+) -> Result<(), Failure> {
+    let destination = to.to_owned();
     let result =
         volume_copy::consume(frames, move |archive: &mut dyn Read| store(archive, &destination)).await;
     result.map_err(|why| {
         let problem = Problem::new(Code::VolumeFailed, format!("the copy of {from} is not complete: {why}"));
-        Failure::from(problem.with_outcome(Outcome::NotExecuted).with_hint(target.command("show")))
+        Failure::from(problem.with_outcome(Outcome::NotExecuted).with_hint(hint))
     })?;
 
-    if !is_standard(&to) {
+    if !is_standard(to) {
         let to = to.to_string_lossy();
         context.form.result(&json!({ "from": from, "to": to }), || format!("copied into {to}"));
     }

@@ -1,7 +1,7 @@
 //! `holdfast volumes`
 
 pub mod backup_store;
-mod copy;
+pub(super) mod copy;
 mod restore;
 mod show;
 mod snapshot_backup_verify;
@@ -72,6 +72,15 @@ pub enum VolumesVerb {
         /// Where it is mounted
         #[arg(long)]
         path: String,
+    },
+    /// Give the data that an app has written outside of volumes a volume, with a restart
+    ///
+    /// `holdfast status` names such data. To undo it, detach the volume.
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    Adopt {
+        /// The process [default: all that have such data]
+        #[arg(value_parser = crate::commands::process_name::parse)]
+        process: Option<Name>,
     },
     /// Unmount a volume, with a deploy; its data is kept
     #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
@@ -172,6 +181,17 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
             let done = context.write(routes::VOLUME_ATTACH, &target.path(), &request).await?;
             context.form.note("Add the volume to your manifest too, or the next apply detaches it again.");
             write_progress::finish(context, Some(&target.env), done).await
+        }
+        VolumesVerb::Adopt { process } => {
+            let env = context.environment()?;
+            let done =
+                context.write(routes::ADOPT, &env.names(), &holdfast_api::AdoptRequest { process }).await?;
+            if done.receipt.result.deploy.is_some() {
+                context
+                    .form
+                    .note(&output::sentence(done.receipt.result.summary.as_deref().unwrap_or_default()));
+            }
+            write_progress::finish(context, Some(&env), done).await
         }
         VolumesVerb::Detach(volume) => {
             let target = volume.resolve(context).await?;

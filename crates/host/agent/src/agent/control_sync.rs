@@ -5,7 +5,11 @@ use crate::{exec_sessions::Sessions, metrics::add_one, state::plan_store::Refusa
 use futures_util::{StreamExt, stream::BoxStream};
 use holdfast_agent_host::tenant::TenantPool;
 use holdfast_agent_logs as logs;
-use holdfast_api::{ClientError, LogsAsk, NodeMessage, RemoteLogsAsk, exec::Ask};
+use holdfast_api::{
+    ClientError, LogsAsk, NodeMessage, RemoteLogsAsk,
+    exec::Ask,
+    volume_copy::{CopyAsk, CopyOf},
+};
 use holdfast_os::{Clock, SystemClock, jittered, plan_store::Refused};
 use holdfast_types::{
     Backoff, DurationMs, VolumeId, limits,
@@ -105,7 +109,7 @@ impl AgentState {
                 NodeMessage::RemoteLogs(RemoteLogsAsk { request, server }) => {
                     self.answer_logs(request, Some(server), readers);
                 }
-                NodeMessage::Copy(request) => self.shared.copies.start(&self.shared.volumes, request),
+                NodeMessage::Copy(request) => self.start_copy(request),
                 NodeMessage::Exec(ask) => self.answer_exec(ask, sessions),
             }
         }
@@ -213,6 +217,13 @@ impl AgentState {
         });
     }
 
+    fn start_copy(&self, request: CopyAsk) {
+        match request.of {
+            CopyOf::Volume(id) => self.shared.copies.start(&self.shared.volumes, id, request),
+            CopyOf::Layer(wanted) => self.shared.read_layer(wanted, request),
+        }
+    }
+
     fn answer_exec(self: &Arc<Self>, ask: Ask, sessions: &Sessions) {
         let Some(client) = self.link.copies() else { return };
         let own = Arc::clone(self);
@@ -264,6 +275,7 @@ impl AgentState {
                         last_image_report = Some((images, Instant::now()));
                     }
                     reported_wakes = all_wakes;
+                    self.follow_layer_orders(&answer);
                     answer.pause()
                 }
                 Err(error) => {
@@ -276,6 +288,7 @@ impl AgentState {
             tokio::select! {
                 () = sleep(pause) => {}
                 () = self.renew_lease.notified() => {}
+                () = self.shared.kept_layers.added.notified() => {}
                 () = self.shared.volumes.room_changed.notified() => {}
                 () = self.shared.volumes.context.jobs.lease_wanted.notified() => {}
             }
@@ -308,6 +321,7 @@ impl AgentState {
             },
             images,
             volumes: Some(self.shared.volumes.measured()),
+            layers: self.shared.kept_layers.list(),
             microvms: self.shared.volumes.context.one_offs.hypervisor.support(),
             no_user_namespaces: self.user_namespaces.why_missing(),
             // A host without user namespaces cannot run builds.

@@ -15,8 +15,6 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// The interval at which writable layers are measured.
-const SCRATCH_SCAN_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// The interval at which the limits of scratch space and process ids follow their usage.
 const BALANCE_INTERVAL: DurationMs = DurationMs::from_ms(250);
 /// The interval at which the usage of instances is measured.
@@ -102,8 +100,9 @@ impl AgentState {
     pub(super) async fn balance_shares(self: Arc<Self>) {
         loop {
             let runtime = Arc::clone(&self.shared.runtime);
-            if let Err(error) = tokio::task::spawn_blocking(move || runtime.balance()).await {
-                tracing::error!(%error, "moving the limits of instances failed");
+            match tokio::task::spawn_blocking(move || runtime.balance()).await {
+                Ok(changed) => self.changed_layers.add(changed),
+                Err(error) => tracing::error!(%error, "moving the limits of instances failed"),
             }
             next_tick(Duration::from(BALANCE_INTERVAL)).await;
         }
@@ -182,31 +181,18 @@ impl AgentState {
         }
     }
 
-    /// Checks how much data instances have written over their images: a restart deletes it.
-    pub(super) async fn check_scratch(self: Arc<Self>) {
-        loop {
-            sleep(Duration::from(SCRATCH_SCAN_INTERVAL)).await;
-            for (id, status) in self.statuses() {
-                if !status.lock().is_running {
-                    continue;
-                }
-                let runtime = Arc::clone(&self.shared.runtime);
-                match tokio::task::spawn_blocking(move || runtime.lost_at_restart(id)).await {
-                    Ok(lost) => status.lock().lost_at_restart = lost,
-                    Err(error) => tracing::error!(%error, "checking the scratch layer of an instance failed"),
-                }
-            }
-        }
-    }
-
-    /// Watches the free disk space. When space is low, this removes build caches, unused images and old logs. If that
-    /// is not enough, the host refuses new instances until there is space again. Volumes are never touched.
+    /// Watches the free disk space. When space is low, this removes kept layers, build caches, unused images and old logs.
+    /// If that is not enough, the host refuses new instances until there is space again. Volumes are never touched.
     pub(super) async fn watch_disk(self: Arc<Self>) {
         let dir = &self.config.data_dir;
         let mut last_cleanup = Instant::now();
         loop {
             let previous_pressure = *self.pressure.borrow();
             let mut pressure = disk_pressure::evaluate(previous_pressure, disk_pressure::space(dir));
+
+            while pressure.is_some() && self.evict_kept_layer().await {
+                pressure = disk_pressure::evaluate(previous_pressure, disk_pressure::space(dir));
+            }
 
             // Caches and images can be rebuilt or pulled again, so they are removed before logs.
             if pressure.is_some() || last_cleanup.elapsed() > Duration::from(IMAGE_GC_INTERVAL) {

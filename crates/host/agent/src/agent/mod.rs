@@ -5,6 +5,7 @@
 
 mod control_sync;
 mod housekeeping;
+mod layers;
 mod memory_caps;
 mod sleeping_envs;
 
@@ -21,6 +22,7 @@ use crate::{
         subsystems::Subsystems,
         supervisor::Supervisor,
     },
+    kept_layers::KeptLayers,
     metrics::{self, Counts, Metrics},
     runtime::{Containers, MicroVms, Runtimes, UserNamespaces},
     secrets::Secrets,
@@ -138,6 +140,7 @@ struct AgentState {
     /// Opens a new plan stream immediately.
     reopen_stream: Notify,
     silent_hosts: SilentHosts,
+    changed_layers: layers::Changed,
     /// One for each external receiver of output.
     deliveries: Vec<Arc<Delivery>>,
     /// When the control plane answered last; at first the start of the agent.
@@ -227,6 +230,7 @@ impl Agent {
             tools,
             volumes,
             copies: Copies::default(),
+            kept_layers: KeptLayers::open(paths.clone(), SystemClock.now()),
             imports: Imports::default(),
             images,
             secrets,
@@ -256,6 +260,7 @@ impl Agent {
             renew_lease: Notify::new(),
             reopen_stream: Notify::new(),
             silent_hosts: SilentHosts::default(),
+            changed_layers: layers::Changed::default(),
             last_answer: Mutex::new(Instant::now()),
             host_usage: Mutex::default(),
         };
@@ -290,7 +295,7 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).apply_caps().boxed());
         tasks.spawn(Arc::clone(&inner).watch_microvms().boxed());
         tasks.spawn(Arc::clone(&inner).watch_user_namespaces().boxed());
-        tasks.spawn(Arc::clone(&inner).check_scratch().boxed());
+        tasks.spawn(Arc::clone(&inner).watch_layers().boxed());
         tasks.spawn(Arc::clone(&inner).measure_usage().boxed());
         tasks.spawn(Arc::clone(&inner).balance_shares().boxed());
 
@@ -453,9 +458,20 @@ async fn open_network(
 /// create set-user-id programs and device files there, which other users of this machine must not reach, and the
 /// directories contain variables of instances.
 fn make_dirs(disk: &dyn Disk, paths: &AgentPaths) -> Result<(), StartError> {
-    let AgentPaths { instances, runtime, sealed, logins, config, logs, deliveries, volumes, stores, .. } =
-        paths;
-    for dir in [instances, runtime, sealed, logins, config, logs, deliveries, volumes, stores] {
+    let AgentPaths {
+        instances,
+        runtime,
+        sealed,
+        logins,
+        config,
+        logs,
+        deliveries,
+        volumes,
+        stores,
+        layers,
+        ..
+    } = paths;
+    for dir in [instances, runtime, sealed, logins, config, logs, deliveries, volumes, stores, layers] {
         disk.create_dir(dir)?;
         std::fs::set_permissions(dir, Permissions::from_mode(0o700))
             .map_err(|source| StartError::Private { path: dir.clone(), source })?;

@@ -8,6 +8,7 @@ use crate::{
         admission::Reservation,
         bind_mounts::{Access, Bind},
         folders::Layers,
+        layer::Sources,
         secrets_file::SecretsFile,
     },
 };
@@ -19,6 +20,7 @@ use holdfast_agent_network::{
     dns::Entry,
     veth::{self, Endpoint},
 };
+use holdfast_guest::shared::layer::Keep;
 use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     InstanceId, VolumeId,
@@ -34,6 +36,8 @@ pub(super) struct Inputs {
     pub(super) secrets: Option<SecretsFile>,
     pub(super) volumes: Vec<Bind>,
     pub(super) access: Access,
+    pub(super) keep: Option<Keep>,
+    pub(super) sources: Sources,
     pub(super) moved_from: Option<VolumeId>,
 }
 
@@ -43,7 +47,7 @@ impl Subsystems {
         Started::read(&self.paths.instance(id))
     }
 
-    /// Creates an instance and connects it to the network. After an error only its log is left.
+    /// Creates an instance and connects it to the network. After an error only its log and its layer are left.
     pub(super) async fn create(&self, id: InstanceId, mut inputs: Inputs) -> Result<Created, StartError> {
         let _creation = self.caps.begin_creation(id, &mut inputs.spec);
         let created = self.try_create(id, inputs).await;
@@ -55,7 +59,7 @@ impl Subsystems {
 
     /// Gives an instance an address, creates its container, and connects it to the network. Does not start its program.
     async fn try_create(&self, id: InstanceId, inputs: Inputs) -> Result<Created, StartError> {
-        let Inputs { spec, image, layers, secrets, volumes, access, moved_from } = inputs;
+        let Inputs { spec, image, layers, secrets, volumes, access, keep, sources, moved_from } = inputs;
         let reservation = Reservation::planned(self.plans.borrow().as_deref(), id, &spec)?;
 
         let endpoint = self.network.addresses.assign(id, spec.env_id).map_err(network_failed)?;
@@ -75,6 +79,8 @@ impl Subsystems {
             secrets,
             volumes,
             access,
+            keep,
+            sources,
             moved_from,
             network: Some(NetworkSettings {
                 ipv4: endpoint.address,
@@ -111,15 +117,10 @@ impl Subsystems {
         veth::disconnect(&self.tools, id).await
     }
 
-    /// Lets the next removal of a run delete the files that were kept while the instance slept.
-    pub(super) fn forget_scratch(&self, id: InstanceId) {
-        let _was_not_kept = std::fs::remove_file(self.paths.instance(id).scratch_kept);
-    }
-
-    /// Removes an instance completely, and archives its output. Retry after an error.
-    pub(super) async fn collect(&self, id: InstanceId) -> Result<(), ToolError> {
-        self.forget_scratch(id);
+    /// Removes an instance completely, and archives its output and its layer. Retry after an error.
+    pub(super) async fn collect(self: &Arc<Self>, id: InstanceId) -> Result<(), ToolError> {
         self.remove_run(id).await?;
+        self.retire_layer(id).await?;
         if let Some(started) = self.started_with(id) {
             veth::remove_route(&self.tools, started.spec.address).await;
         }

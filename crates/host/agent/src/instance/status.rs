@@ -3,7 +3,10 @@
 use crate::runtime::Usage;
 use holdfast_agent_host::cgroup::MemoryNeed;
 use holdfast_types::{
-    ByteSize, EnvId, HostPattern, InstanceNote, InstanceUsage, Name, NoteKind, limits, plan::InstanceSpec,
+    ByteSize, EnvId, HostPattern, InstanceNote, InstanceUsage, Name, NoteKind,
+    layer::{DataPath, listed},
+    limits,
+    plan::InstanceSpec,
     web_port::WrongPort,
 };
 use parking_lot::Mutex;
@@ -44,8 +47,10 @@ pub(crate) struct InstanceStatus {
     pub(crate) certified: BTreeSet<HostPattern>,
     /// Why it is not ready yet, while it wakes.
     pub(crate) not_awake: Option<String>,
-    /// Data that a restart would lose.
-    pub(crate) lost_at_restart: Option<String>,
+    /// The data that it has outside of volumes, while the log cannot record that.
+    pub(crate) unrecorded_data: Vec<DataPath>,
+    /// Its runs and starts that have failed in a row.
+    pub(crate) failures: u32,
     /// What it uses, and when that was measured.
     pub(crate) usage: Option<(InstanceUsage, Instant)>,
     /// The high-water mark of its memory at the last look.
@@ -55,7 +60,7 @@ pub(crate) struct InstanceStatus {
 impl InstanceStatus {
     /// Forgets what was true only of the run that has ended.
     pub(crate) fn end_run(&mut self) {
-        *self = Self { wrong_port: self.wrong_port, ..Self::default() };
+        *self = Self { wrong_port: self.wrong_port, failures: self.failures, ..Self::default() };
     }
 
     /// Takes over the counters of an instance that an earlier agent has started.
@@ -157,8 +162,13 @@ impl InstanceStatus {
             count => notes.push(InstanceNote::new(kind, format!("{count} processes were {what}"))),
         }
         notes.extend_from_slice(&self.wrong_routes);
-        if let Some(text) = &self.lost_at_restart {
-            notes.push(InstanceNote::new(NoteKind::LostAtRestart, text));
+        if !self.unrecorded_data.is_empty() {
+            let text = format!(
+                "it has data outside a volume, in {}, which can be adopted after: holdfast upgrade finalise",
+                listed(&self.unrecorded_data)
+            );
+            let data = self.unrecorded_data.clone();
+            notes.push(InstanceNote { data, ..InstanceNote::new(NoteKind::LostAtRestart, text) });
         }
         if let Some(text) = unclean_stop {
             notes.push(InstanceNote::info(format!("the previous instance {text}")));

@@ -31,6 +31,7 @@ pub(crate) struct Subsystems {
     pub(crate) secrets: Arc<Secrets>,
     pub(crate) volumes: Arc<Volumes>,
     pub(crate) copies: Copies,
+    pub(crate) kept_layers: crate::kept_layers::KeptLayers,
     pub(crate) imports: Imports,
     pub(crate) sleepers: Arc<Sleepers>,
     pub(crate) journal: Journal,

@@ -20,6 +20,7 @@
 //!
 //! While its environment sleeps, an instance keeps the goal *run* and waits before its start: see [`sleeping`].
 
+mod healing;
 mod lifecycle_lines;
 mod sleeping;
 mod task_run;
@@ -42,7 +43,7 @@ use crate::{
     volumes::Attachment,
 };
 use futures_util::future::OptionFuture;
-use holdfast_agent_host::tenant::Tenant;
+use holdfast_agent_host::{blocking::blocking, tenant::Tenant};
 use holdfast_agent_images::{Access as ImageAccess, UnpackedImage};
 use holdfast_api::{LogEnding, LogEvent};
 use holdfast_os::{Clock, SystemClock};
@@ -175,8 +176,7 @@ impl Supervisor {
                     }
                 }
                 Watched::Ended(exit) => {
-                    drop(active.volumes);
-                    self.mark_ended();
+                    self.end_run(active.volumes).await;
                     let lasted = began.elapsed();
 
                     // The instance has worked if this run was ready. A worker has no ports, and has also worked if
@@ -190,17 +190,22 @@ impl Supervisor {
                     let may_exit = has_worked || spec.restart != Restart::Always;
                     let is_expected = exit.is_clean() && may_exit;
                     let backoff_reset_after = if is_expected {
+                        self.forget_failures();
                         self.report_clean_exit(&spec);
                         CLEAN_EXIT_BACKOFF_RESET
                     } else {
+                        if was_ready && !self.is_waking() {
+                            self.count_crash()
+                        } else {
+                            self.count_failure()
+                        }
                         self.report_crash(exit);
                         Duration::from(limits::RESTART_BACKOFF_RESET)
                     };
 
-                    // Drop the files that the app wrote, so that it restarts from a clean image. A waking app keeps
-                    // them, because it may have exited only because its database was not up yet.
+                    // A waking app keeps its temporary files. It may have exited only because its database was not up yet.
                     if !self.is_waking() {
-                        self.shared.forget_scratch(self.id);
+                        self.shared.mark_awake(self.id);
                     }
                     Box::pin(self.shared.discard(self.id)).await;
 
@@ -262,6 +267,18 @@ impl Supervisor {
         let mut status = self.status.lock();
         status.is_running = true;
         status.notes = notes;
+    }
+
+    /// Gives up the volumes of a program that has ended, and reports the data that it leaves in its layer.
+    async fn end_run(&self, volumes: Option<Attachment>) {
+        if let Some(volumes) = volumes {
+            self.shared.end_run(self.id, volumes.adopted_dirs()).await;
+        }
+        self.mark_ended();
+
+        let shared = Arc::clone(&self.shared);
+        let id = self.id;
+        blocking(move || shared.report_data(id, &shared.started_with(id)?.spec)).await;
     }
 
     fn mark_ended(&self) {
@@ -428,6 +445,9 @@ impl Supervisor {
                 return Started::Failed;
             }
 
+            if error.reason == Reason::DiskFull {
+                self.count_failure();
+            }
             let is_final = error.is_final();
             let StartError { reason, detail } = error;
             if is_final {
@@ -553,6 +573,7 @@ impl Supervisor {
         let started = async {
             prepared.volumes.begin().await?;
             self.mark_start(spec).await?;
+            self.log_reset();
             self.log_start(spec);
             shared.runtime.start(self.id, spec).await
         };
@@ -587,19 +608,32 @@ impl Supervisor {
         if let Some(cache) = &prepared.cache {
             binds.push(cache.bind());
         }
+
+        // The instances whose layers fill a volume may write until this one is the writer.
+        let access = prepared.volumes.access_to_prepare();
+        let mut unfilled = prepared.volumes.unfilled();
+        let lacks_files = access == Access::Waiting && !std::mem::take(&mut unfilled).is_empty();
+        let (sources, mounted_sources) = shared.mount_sources(unfilled).await?;
+
         let inputs = Inputs {
+            keep: self.files_to_keep(spec),
+            sources,
             spec: Arc::clone(spec),
             image: Arc::clone(&prepared.image),
             layers: prepared.layers.clone(),
             secrets: prepared.secrets.clone(),
             volumes: binds,
-            access: prepared.volumes.access_to_prepare(),
+            access,
             moved_from: prepared.volumes.moved_from(),
         };
 
         let tenant = Tenant::of(spec);
         let _turn = shared.starts.take(tenant.holders()).await;
-        shared.create(*id, inputs).await
+        let created = shared.create(*id, inputs).await;
+        if !mounted_sources.is_empty() {
+            blocking(move || drop(mounted_sources)).await;
+        }
+        created.map(|created| Created { is_complete: created.is_complete && !lacks_files })
     }
 
     /// Probes the instance until it ends or the goal changes.
@@ -624,10 +658,10 @@ impl Supervisor {
         }
 
         let probe_loop = prober.run(&since, |change| {
-            if change == Change::Ready
-                && let Some(volumes) = volumes
-            {
-                volumes.ready();
+            if change == Change::Ready {
+                shared.runtime.mark_ready(*id);
+                shared.mark_awake(*id);
+                volumes.iter().for_each(Attachment::ready);
             }
             self.report(change);
         });
@@ -667,8 +701,8 @@ impl Supervisor {
         self.log_stop();
         let signalled = Instant::now();
         let problem = self.stop_program().await;
-        drop(volumes);
-        self.mark_ended();
+        self.end_run(volumes).await;
+        self.forget_failures();
 
         self.log(LogEvent::Stopped, problem.as_deref().unwrap_or("stopped"));
         if let Some(problem) = &problem {

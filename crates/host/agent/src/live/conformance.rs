@@ -90,6 +90,8 @@ impl Fixture {
             config: Some(self.host.dir.path().join("config")).filter(|dir| exists(dir)),
             volumes: app.spec.volumes.iter().map(bind).collect(),
             access: Access::Writer,
+            keep: Some(Default::default()),
+            sources: Default::default(),
             network: None,
             on_prepared: Box::new(|_| Ok(())),
         };
@@ -177,6 +179,7 @@ async fn runs_from_start_to_exit_and_leaves_nothing(fixture: Fixture) {
     assert!(!runtime.has_writer(volume));
     for _ in 0..2 {
         runtime.remove(app.id).await.expect("removed");
+        runtime.remove_layer(app.id).await.expect("removed");
     }
     assert_eq!(runtime.list().await, Ok([].into()));
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("proc is mounted");

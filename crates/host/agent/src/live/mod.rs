@@ -208,6 +208,8 @@ impl ControlLink for Arc<Control> {
             instance_sources: None,
             instance_sources_digest: None,
             wants_answers: false,
+            wants_data: true,
+            purged: Default::default(),
             renew_in: None,
             installer: Default::default(),
         })

@@ -5,11 +5,12 @@
 
 use super::{
     Parts, StartError,
-    bind_mounts::{self, Bind},
+    bind_mounts::{self, Access, Bind},
     disk_and_pid_shares::Shares,
     exit_reason,
     files::{self, HostIds, StagedFolder},
     folders,
+    layer::{self, Adoptions},
     oci_spec::{self, SpecInput},
     secrets_file::{self, SecretsFile},
     user::{self, Identity},
@@ -18,13 +19,13 @@ use super::{
 use holdfast_agent_host::{
     cgroup::Cgroups,
     cleanup::remove_tree,
-    paths::{AgentPaths, InstancePaths},
+    paths::{AgentPaths, InstancePaths, Lifetime},
     preflight::Tools,
     started::Started,
     user_namespace::{MountAccess, UserNamespace},
 };
 use holdfast_agent_images::{UnpackedImage, rootfs};
-use holdfast_guest::shared::{program_check, programs};
+use holdfast_guest::shared::{program_check, programs, seed::Seed};
 use holdfast_types::{
     InstanceId, VolumeId,
     plan::{InstanceSpec, Reason},
@@ -95,6 +96,8 @@ impl Host<'_> {
             config,
             mut volumes,
             access,
+            keep,
+            sources: layer_sources,
             moved_from,
             network,
             on_prepared,
@@ -114,7 +117,9 @@ impl Host<'_> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&paths.dir).map_err(root_failed)?;
 
         // The effective specification adds the host's limits, the expanded variables, and a database's files.
-        let mut effective_spec = self.shares.admit(id, spec, &paths, self.cgroups).map_err(root_failed)?;
+        let lifetime = if keep.is_some() { Lifetime::Instance } else { Lifetime::OneRun };
+        let mut effective_spec =
+            self.shares.admit(id, spec, &paths, self.cgroups, lifetime).map_err(root_failed)?;
         let view = rootfs::view(&paths, &image.layers).map_err(root_failed)?;
         let identity = user::of_instance(&view.root, spec, &image.config)?;
         expand(&mut effective_spec, image, secrets.as_ref())?;
@@ -125,13 +130,27 @@ impl Host<'_> {
 
         // Only a container needs its volumes prepared and a user namespace. A microVM handles both inside the guest.
         let mut namespace = None;
+        let mut writable = Vec::new();
+        let mut lacks_adopted_files = false;
         if spec.microvm.is_none() {
             let (shared, exclusive) = volumes.into_iter().partition(|bind| bind.mount.sharing.is_some());
-            let seeds = folders::seeds(&effective_spec, &layers);
+            let mut seeds = folders::seeds(&effective_spec, &layers);
+            for mount in &spec.volumes {
+                if layer::adopted(mount, spec, image).is_some_and(|adopted| adopted.shows_image) {
+                    seeds.insert(mount.path.clone(), Seed::EMPTY);
+                    lacks_adopted_files = access == Access::Waiting;
+                }
+            }
             volumes = bind_mounts::prepare(exclusive, &seeds, access, &view.root, spec, &identity)?;
             volumes.extend(bind_mounts::shared::prepare(
                 shared, &seeds, access, &view.root, &paths, spec, &identity,
             )?);
+
+            if access != Access::Waiting {
+                writable.clone_from(&volumes);
+            }
+            let adoptions = Adoptions { paths: &paths, spec, image, volumes: &writable };
+            adoptions.begin_run(keep.unwrap_or_default(), &layer_sources, &view.root)?;
 
             let variables = oci_spec::environment(id, &effective_spec, &image.config);
             let wanted =
@@ -139,14 +158,23 @@ impl Host<'_> {
             namespace = self.user_namespaces.create(spec.env_id, &paths, wanted)?;
         }
 
-        rootfs::mount(&paths, &image.layers, namespace.as_ref()).map_err(root_failed)?;
+        // A guest writes to a disk of its own, and not to this root.
+        let root_lifetime = if spec.microvm.is_none() { lifetime } else { Lifetime::OneRun };
+        rootfs::mount(&paths, &image.layers, namespace.as_ref(), root_lifetime).map_err(root_failed)?;
         let ids = HostIds::new(&identity, namespace.as_ref().map(UserNamespace::map));
         let staged = files::prepare(&paths, &effective_spec, secrets.as_ref(), ids)?;
         let folders = files::prepare_folders(&paths, spec, &layers, ids)?;
         let mut sources = Sources { root: paths.root.clone(), volumes, folders, config };
-        if let Some(namespace) = &namespace {
-            self.stage(id, &mut sources, namespace).map_err(|error| StartError::io("its mounts", &error))?;
-        }
+        let staged_mounts = match &namespace {
+            Some(namespace) => self.stage(id, &mut sources, namespace),
+            None => stage_adopted(&paths, &mut sources.volumes[..writable.len()]),
+        };
+        staged_mounts.map_err(|error| StartError::io("its mounts", &error))?;
+        Adoptions { paths: &paths, spec, image, volumes: &writable }.show(
+            &sources.volumes,
+            &view.root,
+            ids,
+        )?;
 
         let input = SpecInput {
             id,
@@ -181,7 +209,7 @@ impl Host<'_> {
         files::write_config(&paths, spec, &wrapped).map_err(files_failed)?;
 
         // The preparation above leaves out each volume that cannot be used yet.
-        let is_complete = sources.volumes.len() >= wanted_volume_count;
+        let is_complete = sources.volumes.len() >= wanted_volume_count && !lacks_adopted_files;
         Ok(Bundle { is_complete, namespace, ids })
     }
 
@@ -237,6 +265,18 @@ impl Host<'_> {
         })?;
         Ok(has_init)
     }
+}
+
+/// Replaces the source of each adopted volume by a mount that only this container gets, as a user namespace does anyway.
+fn stage_adopted(own: &InstancePaths, volumes: &mut [Bind]) -> io::Result<()> {
+    for (index, bind) in volumes.iter_mut().enumerate().filter(|(_, bind)| bind.mount.adopted.is_some()) {
+        let target = own.staged_mounts.join(format!("volume-{index}"));
+        fs::create_dir_all(&target)?;
+        rustix::mount::mount_bind(&bind.source, &target)?;
+        rustix::mount::mount_change(&target, rustix::mount::MountPropagationFlags::PRIVATE)?;
+        bind.source = target;
+    }
+    Ok(())
 }
 
 fn root_failed(error: io::Error) -> StartError {

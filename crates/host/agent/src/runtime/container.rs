@@ -16,9 +16,8 @@ use super::{
     daemon_hints,
     exec::RuncExec,
     exit_reason::{self, Run},
-    files,
+    files, layer,
     orphans::{self, DAEMONIZE_DETECTION_WINDOW, Survivors},
-    scratch,
     session::{self, Session},
     user_namespaces::{self, UserNamespaces},
 };
@@ -34,12 +33,17 @@ use holdfast_agent_host::{
     preflight::{PreflightError, Tools},
     started::Started,
 };
+use holdfast_agent_images::UnpackedImage;
 use holdfast_api::exec::Size;
-use holdfast_guest::shared::{self, programs};
+use holdfast_guest::shared::{
+    layer::{Finding, Layer},
+    programs,
+};
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, InstanceNote, StopSignal, VolumeId, limits,
     plan::{InstanceSpec, Reason},
 };
+use holdfast_volume_pool::Scratch;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use std::{
@@ -571,17 +575,30 @@ impl Runtime for Containers {
         exposed.map_err(|error| ToolError::new("unmount", &error))?;
         unmount(&own.root).map_err(|error| ToolError::new("unmount", &error))?;
 
-        self.shares.release(&own).await.map_err(|error| ToolError::new("scratch space", &error))?;
-        let left = vec![own.root, own.bundle];
-        remove_trees(left).await.map_err(|error| ToolError::new("scratch layer", &error))
+        self.shares.pause(&own);
+        remove_trees(vec![own.root, own.bundle]).await.map_err(|error| ToolError::new("its bundle", &error))
     }
 
-    async fn keep_scratch(&self, id: InstanceId) {
-        let own = self.paths.instance(id);
-        let pid_file = self.pid_file(id, None);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || scratch::keep(&own, &pid_file)).await {
-            tracing::warn!(instance = %id, %error, "cannot keep the files that it has written outside of volumes");
+    async fn remove_layer(&self, id: InstanceId) -> Result<(), ToolError> {
+        self.shares
+            .release(&self.paths.instance(id))
+            .await
+            .map_err(|error| ToolError::new("scratch space", &error))
+    }
+
+    fn mark_ready(&self, id: InstanceId) {
+        if let Err(error) = Layer::open(&self.paths.instance(id).disk).and_then(|layer| layer.mark_ready()) {
+            tracing::warn!(instance = %id, %error, "cannot note in its layer that it is ready");
         }
+    }
+
+    fn find_data(
+        &self,
+        id: InstanceId,
+        spec: &InstanceSpec,
+        image: Option<&UnpackedImage>,
+    ) -> Option<Vec<Finding>> {
+        layer::find_data(&self.paths.instance(id), spec, image)
     }
 
     async fn exec(&self, id: InstanceId, exec: Exec<'_>) -> io::Result<Box<dyn Execution>> {
@@ -664,7 +681,7 @@ impl Runtime for Containers {
             cpu_time: self.cgroups.cpu_time(id),
             received,
             sent,
-            scratch: scratch::used(&self.paths.instance(id).disk),
+            scratch: Scratch::used_at(&self.paths.instance(id).disk),
             oom_kills: self.cgroups.oom_kills(id),
         }
     }
@@ -710,13 +727,8 @@ impl Runtime for Containers {
         self.get(id).map(|container| self.shares.notes(&container.paths)).unwrap_or_default()
     }
 
-    fn lost_at_restart(&self, id: InstanceId) -> Option<String> {
-        let own = self.paths.instance(id);
-        scratch::lost_at_restart(shared::scratch::written(&own.scratch))
-    }
-
-    fn balance(&self) {
-        self.shares.balance();
+    fn balance(&self) -> Vec<InstanceId> {
+        self.shares.balance()
     }
 
     fn clean_up(&self) {

@@ -4,6 +4,7 @@
 
 use holdfast_agent_host::{
     cgroup::Cgroups,
+    cleanup::remove_tree,
     disk_pressure::{self, Space},
     kernel_file,
     paths::InstancePaths,
@@ -11,7 +12,7 @@ use holdfast_agent_host::{
 };
 use holdfast_os::share;
 use holdfast_types::{ByteSize, InstanceId, InstanceNote, NoteKind, limits, plan::InstanceSpec};
-use holdfast_volume_pool::{Error, Scratch, ScratchUsage};
+use holdfast_volume_pool::{Error, Lifetime, Scratch, ScratchUsage};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -70,6 +71,7 @@ struct Balanced {
 
 #[derive(Debug)]
 struct Holder {
+    id: InstanceId,
     tenant: Tenant,
     /// For the log: app, environment and id.
     name: String,
@@ -77,6 +79,8 @@ struct Holder {
     scratch: Option<Scratch>,
     /// What its scratch space held when it was last measured.
     scratch_usage: Option<ScratchUsage>,
+    /// What its scratch space held when [`Shares::balance`] last named it.
+    announced_usage: u64,
     /// The limit of scratch space that was set last.
     scratch_limit: Option<ScratchLimit>,
     pids_group: Option<PathBuf>,
@@ -91,7 +95,7 @@ struct Holder {
     pids_note: Option<String>,
     /// The container was logged as being at a limit; once per run.
     has_logged_limit: bool,
-    /// Its scratch space is kept while it sleeps. It needs no room then.
+    /// It sleeps, or is between two runs. Its scratch space needs no room then.
     is_asleep: bool,
 }
 
@@ -120,39 +124,29 @@ impl Shares {
         }
     }
 
-    /// Creates the scratch space for a new container. Returns `spec` with the container's initial limit of process ids.
-    /// Blocks on the disk.
+    /// Opens or creates the scratch space for a new container. Returns `spec` with the container's initial limit of process
+    /// ids. Blocks on the disk.
     pub(crate) fn admit(
         &self,
         id: InstanceId,
         spec: &InstanceSpec,
         paths: &InstancePaths,
         cgroups: &Cgroups,
+        lifetime: Lifetime,
     ) -> io::Result<InstanceSpec> {
-        let total = disk_pressure::space(&self.dir).map_or(0, |space| space.total);
-        let half_disk_mib = (total / 2) >> 20;
-        let size = ByteSize::from_mib(half_disk_mib.clamp(SCRATCH_MIN_MIB, SCRATCH_MAX_MIB));
-        let is_scratch_kept = paths.scratch_kept.exists();
-        let opened = if is_scratch_kept {
-            Scratch::open(&paths.disk)
-        } else {
-            Scratch::create(&paths.disk, size).map(Some)
-        };
-
-        let scratch = match opened {
+        let scratch = match Scratch::resume(&paths.disk) {
+            // The first run had a plain directory.
+            Ok(None) if paths.scratch.exists() => None,
+            Ok(None) => self.create_scratch(id, paths, lifetime)?,
             Ok(scratch) => scratch,
-            // A tenant can cause a shortage on purpose, so a shortage must not lead to a start without a limit.
-            Err(Error::Io { action, error }) if is_shortage(&error) => {
-                return Err(io::Error::new(error.kind(), format!("cannot {action}: {error}")));
+            Err(error @ Error::Damaged(_)) => {
+                let aside = paths.dir.join("damaged-layer");
+                tracing::error!(instance = %id, %error, aside = %aside.display(), "it starts with an empty layer");
+                remove_tree(&aside)?;
+                fs::rename(&paths.disk, aside)?;
+                self.create_scratch(id, paths, lifetime)?
             }
-            // Scratch space has worked on this host before, so this is a real failure and not a missing feature.
-            Err(error) if self.has_had_scratch.load(Relaxed) => return Err(io::Error::other(error)),
-            Err(error) => {
-                tracing::warn!(instance = %id, %error, "this host cannot limit scratch space; it runs without a limit");
-                Scratch::remove(&paths.disk).map_err(io::Error::other)?;
-                fs::create_dir(&paths.disk)?;
-                None
-            }
+            Err(error) => return Err(io::Error::other(error)),
         };
 
         if scratch.is_some() {
@@ -163,6 +157,36 @@ impl Shares {
         self.give_first_limits();
         let pids = self.holders.lock().get(&paths.dir).and_then(|holder| u32::try_from(holder.pids).ok());
         Ok(InstanceSpec { pids_limit: pids, ..spec.clone() })
+    }
+
+    /// Makes an empty scratch file system, or a plain directory on a host that has never been able to.
+    fn create_scratch(
+        &self,
+        id: InstanceId,
+        paths: &InstancePaths,
+        lifetime: Lifetime,
+    ) -> io::Result<Option<Scratch>> {
+        let total = disk_pressure::space(&self.dir).map_or(0, |space| space.total);
+        let half_disk_mib = (total / 2) >> 20;
+        let size = ByteSize::from_mib(half_disk_mib.clamp(SCRATCH_MIN_MIB, SCRATCH_MAX_MIB));
+        let error = match Scratch::create(&paths.disk, size, lifetime) {
+            Ok(scratch) => return Ok(Some(scratch)),
+            Err(error) => error,
+        };
+
+        Scratch::remove(&paths.disk).map_err(io::Error::other)?;
+        match error {
+            // A tenant can cause a shortage on purpose, so a shortage must not lead to a start without a limit.
+            Error::Io { action, error } if is_shortage(&error) => {
+                Err(io::Error::new(error.kind(), format!("cannot {action}: {error}")))
+            }
+            // Scratch space has worked on this host before, so this is a real failure and not a missing feature.
+            error if self.has_had_scratch.load(Relaxed) => Err(io::Error::other(error)),
+            error => {
+                tracing::warn!(instance = %id, %error, "this host cannot limit scratch space; it runs without a limit");
+                fs::create_dir(&paths.disk).map(|()| None)
+            }
+        }
     }
 
     /// Recalculates all limits, which includes those of a new container.
@@ -199,7 +223,7 @@ impl Shares {
             Ok(None) if !paths.scratch.exists() => {}
             Ok(scratch) => {
                 self.has_had_scratch.fetch_or(scratch.is_some(), Relaxed);
-                let is_asleep = paths.scratch_kept.exists() && cgroups.processes(id).is_empty();
+                let is_asleep = cgroups.processes(id).is_empty();
                 // Zero is no limit that is ever decided, so the next one is written.
                 let holder = Holder { pids: 0, is_asleep, ..Holder::new(id, spec, scratch, cgroups) };
                 self.holders.lock().insert(paths.dir.clone(), holder);
@@ -210,13 +234,13 @@ impl Shares {
         }
     }
 
-    /// Deletes the scratch space of a container whose root is unmounted, unless it is kept for the next run. Continues
-    /// if the caller is cancelled.
+    /// Notes that the run of a container has ended.
+    pub(crate) fn pause(&self, paths: &InstancePaths) {
+        self.holders.lock().entry(paths.dir.clone()).and_modify(|holder| holder.is_asleep = true);
+    }
+
+    /// Deletes the scratch space of a container whose root is unmounted. Continues if the caller is cancelled.
     pub(crate) async fn release(&self, paths: &InstancePaths) -> io::Result<()> {
-        if paths.scratch_kept.exists() {
-            self.holders.lock().entry(paths.dir.clone()).and_modify(|holder| holder.is_asleep = true);
-            return Ok(());
-        }
         let holder = self.holders.lock().remove(&paths.dir);
         let disk = paths.disk.clone();
         let work = tokio::task::spawn_blocking(move || {
@@ -245,13 +269,23 @@ impl Shares {
         notes
     }
 
-    /// Moves the limits if the usage has changed. On an idle host this is one system call for each container. Blocks.
-    pub(crate) fn balance(&self) {
+    /// Moves the limits if the usage has changed. On an idle host this is one system call for each container.
+    /// Returns the instances whose scratch space holds more or less than before. Blocks.
+    pub(crate) fn balance(&self) -> Vec<InstanceId> {
         let mut balanced = self.balanced.lock();
         if balanced.moved_at.is_some_and(|at| at.elapsed() > BALANCE_INTERVAL_MAX) {
             *balanced = Balanced::default();
         }
         self.move_limits(&mut balanced);
+
+        let mut changed = Vec::new();
+        for holder in self.holders.lock().values_mut() {
+            let used = holder.scratch_usage.map_or(0, |usage| usage.used);
+            if std::mem::replace(&mut holder.announced_usage, used) != used {
+                changed.push(holder.id);
+            }
+        }
+        changed
     }
 
     /// Recalculates the containers' limits of scratch space and process ids, if their usage has changed since the
@@ -355,6 +389,8 @@ impl Holder {
             _ => u64::from(limits::INSTANCE_PIDS),
         };
         Self {
+            id,
+            announced_usage: 0,
             tenant: Tenant::of(spec),
             name: format!("{}/{} {id}", spec.app, spec.env),
             scratch_usage: scratch.as_ref().and_then(|scratch| scratch.usage().ok()),
@@ -568,13 +604,13 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let id = InstanceId::from_u128(1);
         let paths = holdfast_agent_host::paths::AgentPaths::new(dir.path()).instance(id);
-        // An image that is in the way makes the attempt fail.
-        fs::create_dir_all(paths.disk.join("image")).expect("made");
         let cgroups = Cgroups::detect("unused".into()).expect("control groups");
         let shares = Shares { pids_group: None, ..Shares::new(dir.path().to_owned(), &cgroups) };
         let admit = |has_had_scratch| {
+            // A directory in the place of the image makes the attempt fail.
+            fs::create_dir_all(paths.disk.join("image")).expect("made");
             shares.has_had_scratch.store(has_had_scratch, Relaxed);
-            shares.admit(id, &crate::fixtures::spec(1), &paths, &cgroups)
+            shares.admit(id, &crate::fixtures::spec(1), &paths, &cgroups, Lifetime::Instance)
         };
         admit(true).expect_err("it gets no unlimited space");
         admit(false).expect("it runs");

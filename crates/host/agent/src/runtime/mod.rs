@@ -23,13 +23,13 @@ mod exec;
 mod exit_reason;
 mod files;
 pub(crate) mod folders;
+pub(crate) mod layer;
 mod listening_ports;
 mod microvm;
 mod namespace;
 mod oci_spec;
 pub(crate) mod one_off;
 mod orphans;
-mod scratch;
 mod seccomp;
 pub(crate) mod secrets_file;
 mod session;
@@ -58,6 +58,7 @@ use holdfast_agent_host::{
 };
 use holdfast_agent_images::{ImageError, UnpackedImage};
 use holdfast_api::exec::{Size, Terminal};
+use holdfast_guest::shared::layer::{Finding, Keep};
 use holdfast_types::{
     ByteSize, InstanceId, InstanceNote, VolumeId,
     plan::{InstanceSpec, Reason},
@@ -132,16 +133,29 @@ pub(crate) trait Runtime: Send + Sync {
     /// How an instance has ended. `survived`: the number of out-of-memory kills that were counted while it ran.
     async fn exit(&self, id: InstanceId, survived: u64) -> Exit;
 
-    /// Ends an instance and removes everything of its last run except the log and
+    /// Ends an instance and removes everything of its last run except its writable layer, the log and
     /// [`holdfast_agent_host::started::Started`].
     ///
     /// # Errors
     /// Something could not be removed. Retry.
     async fn remove(&self, id: InstanceId) -> Result<(), ToolError>;
 
-    /// Lets the next runs of an instance have the files that it has written over its image, until
-    /// [`InstancePaths::scratch_kept`] is removed. A microVM does not keep them.
-    async fn keep_scratch(&self, id: InstanceId);
+    /// Deletes the writable layer of an instance that has no run.
+    ///
+    /// # Errors
+    /// Retry.
+    async fn remove_layer(&self, id: InstanceId) -> Result<(), ToolError>;
+
+    /// Notes that the program of an instance has become ready: what it writes from now on, a fresh start would not make.
+    fn mark_ready(&self, id: InstanceId);
+
+    /// The data that an instance has written outside of volumes; `None` if that cannot be seen now. Blocks on the disk.
+    fn find_data(
+        &self,
+        id: InstanceId,
+        spec: &InstanceSpec,
+        image: Option<&UnpackedImage>,
+    ) -> Option<Vec<Finding>>;
 
     /// Runs a command in an instance, with the user, variables and working directory of its program. Returns when the
     /// command has started or has failed to; the latter shows in its exit code and output.
@@ -222,11 +236,9 @@ pub(crate) trait Runtime: Send + Sync {
     /// Notes for users about the limits that an instance has reached.
     fn limit_notes(&self, id: InstanceId) -> Vec<InstanceNote>;
 
-    /// A note for users about data that a restart of an instance would delete. Blocks on the disk.
-    fn lost_at_restart(&self, id: InstanceId) -> Option<String>;
-
-    /// Moves the limits of scratch space and process ids as their usage changes. Blocks.
-    fn balance(&self);
+    /// Moves the limits of scratch space and process ids as their usage changes. Returns the instances whose layers hold
+    /// more or less than before. Blocks.
+    fn balance(&self) -> Vec<InstanceId>;
 
     /// Gives back what it holds on the host, unless instances use that.
     fn clean_up(&self);
@@ -256,6 +268,9 @@ pub(crate) struct Parts {
     pub(crate) config: Option<PathBuf>,
     pub(crate) volumes: Vec<Bind>,
     pub(crate) access: Access,
+    /// What it gets of the files of its last run; `None` if it has only this run.
+    pub(crate) keep: Option<Keep>,
+    pub(crate) sources: layer::Sources,
     /// The volume whose data a move has brought into its first volume.
     pub(crate) moved_from: Option<VolumeId>,
     /// `None`: it will have only its loopback interface.

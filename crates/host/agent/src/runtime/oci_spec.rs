@@ -362,7 +362,9 @@ fn declared_mounts(input: &SpecInput<'_>) -> Vec<Value> {
     for volume in input.volumes {
         let is_read_only = volume.mount.sharing.as_ref().is_some_and(|sharing| sharing.read_only);
         let access = if is_read_only { "ro" } else { "rw" };
-        mounts.push(bind(&volume.mount.path, &volume.source, &["bind", access, "nosuid", "nodev"]));
+        // Files of the image are mounted into an adopted volume.
+        let depth = if volume.mount.adopted.is_some() { "rbind" } else { "bind" };
+        mounts.push(bind(&volume.mount.path, &volume.source, &[depth, access, "nosuid", "nodev"]));
     }
     for folder in input.folders {
         mounts.push(bind(&folder.path, &folder.source, &["bind", "ro", "nosuid", "nodev"]));

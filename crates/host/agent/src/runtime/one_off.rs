@@ -208,6 +208,8 @@ impl OneOffs {
             secrets,
             config,
             access: Access::Writer,
+            keep: None,
+            sources: super::layer::Sources::new(),
             network: None,
             on_prepared: Box::new(|_| Ok(())),
         };
@@ -273,6 +275,7 @@ impl OneOffs {
     /// Ends an instance, if there is one, and removes its files.
     pub(crate) async fn remove(&self, id: InstanceId) -> Result<(), ToolError> {
         self.runtime.remove(id).await?;
+        self.runtime.remove_layer(id).await?;
         self.runtime.clean_up();
         let removed = remove_trees(vec![self.paths.instance(id).dir]).await;
         removed.map_err(|error| ToolError::new("its directory", &error))

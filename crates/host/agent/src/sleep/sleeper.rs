@@ -92,6 +92,7 @@ impl Member {
             }
             Change::Ready => Stage::Ready,
             Change::Restarting if self.is_worker => Stage::Ready,
+            Change::Wrote(_) => self.stage,
             // A waking instance may exit a few times before it counts as failing.
             Change::Crashed { reason: Reason::Exited, .. } => match self.stage {
                 Stage::Waking { crashes } if crashes + 1 < WAKE_CRASHES_MAX => {

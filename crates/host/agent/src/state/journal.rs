@@ -18,7 +18,9 @@
 
 use holdfast_os::{Disk, Slot, SlotError};
 use holdfast_types::{
-    Generation, InstanceId, Timestamp, limits,
+    Generation, InstanceId, Timestamp,
+    layer::DataPath,
+    limits,
     plan::{Change, NodePlan, Reason, Transition},
 };
 use parking_lot::Mutex;
@@ -54,6 +56,9 @@ struct Book {
     /// The log that gets the reports, and the generation of its last adoption. Missing before the first plan.
     #[serde(rename = "told", default, skip_serializing_if = "Option::is_none")]
     reports_to: Option<(String, Generation)>,
+    /// Whether that log takes reports of data. Those of an upgrade that is not finalised do not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    reports_data: bool,
     instances: BTreeMap<InstanceId, Account>,
 }
 
@@ -64,8 +69,11 @@ struct Account {
     sequence: u64,
     /// How often it has crashed.
     restarts: u32,
-    /// The newest report, also if it is confirmed.
+    /// The newest report of its state, also if it is confirmed.
     last: Option<Change>,
+    /// The newest report of its data outside of volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    data: Vec<DataPath>,
     /// Reports that are not confirmed yet, oldest first.
     pending: VecDeque<Transition>,
     /// The sequence number up to which reports are durable.
@@ -158,6 +166,33 @@ impl Journal {
         }
     }
 
+    /// Whether the log takes reports of data.
+    pub(crate) fn reports_data(&self) -> bool {
+        self.book.lock().reports_data
+    }
+
+    /// Notes whether it does. Returns whether that is news.
+    pub(crate) fn set_reports_data(&self, is_wanted: bool) -> bool {
+        let has_changed = std::mem::replace(&mut self.book.lock().reports_data, is_wanted) != is_wanted;
+        if has_changed {
+            self.needs_storing.notify_one();
+        }
+        has_changed
+    }
+
+    /// Adds a report of the data that an instance has outside of volumes, unless it repeats the last one or comes too late.
+    pub(crate) fn note_data(&self, id: InstanceId, at: Timestamp, data: &[DataPath]) {
+        let mut book = self.book.lock();
+        let is_news = book.instances.get(&id).is_some_and(|account| {
+            account.data != data && !matches!(account.last, Some(Change::Stopped | Change::Collected))
+        });
+        if book.reports_data && is_news {
+            book.account(id).add(id, at, Change::Wrote(data.to_vec()));
+            drop(book);
+            self.needs_storing.notify_one();
+        }
+    }
+
     /// Adds a report about a crash, and counts it.
     pub(crate) fn note_crash(&self, id: InstanceId, at: Timestamp, reason: Reason, detail: String) {
         let mut book = self.book.lock();
@@ -183,6 +218,7 @@ impl Journal {
         if since > Generation::ZERO {
             for (id, account) in &mut book.instances {
                 account.pending.clear();
+                account.data.clear();
                 match account.last.take() {
                     None | Some(Change::Stopped | Change::Collected) => {}
                     // The instance is being restarted.
@@ -320,7 +356,14 @@ fn read(slot: &Slot, now: Timestamp) -> Result<(Book, bool), SlotError> {
 
 impl Book {
     fn empty() -> Self {
-        Self { version: VERSION, floor: 0, boot: None, reports_to: None, instances: BTreeMap::new() }
+        Self {
+            version: VERSION,
+            floor: 0,
+            boot: None,
+            reports_to: None,
+            reports_data: false,
+            instances: BTreeMap::new(),
+        }
     }
 
     fn account(&mut self, id: InstanceId) -> &mut Account {
@@ -333,12 +376,23 @@ impl Book {
 impl Account {
     fn add(&mut self, instance: InstanceId, at: Timestamp, change: Change) {
         self.sequence += 1;
-        self.last = Some(change.clone());
+        if let Change::Wrote(data) = &change {
+            self.data.clone_from(data);
+            self.pending.retain(|report| !is_of_data(report));
+        } else {
+            self.last = Some(change.clone());
+        }
+
         self.pending.push_back(Transition { instance, sequence: self.sequence, at, change });
         while self.pending.len() > REPORTS_PER_INSTANCE {
-            self.pending.pop_front();
+            // No later report repeats the one of its data.
+            self.pending.remove(usize::from(is_of_data(&self.pending[0])));
         }
     }
+}
+
+fn is_of_data(report: &Transition) -> bool {
+    matches!(report.change, Change::Wrote(_))
 }
 
 #[cfg(test)]

@@ -7,7 +7,10 @@
 use super::restore::{WantedBackup, restore_for_reading};
 use crate::{
     archive::{self, Owners},
-    runtime::one_off::{OneOff, OneOffError, Piped, TOOL},
+    runtime::{
+        admission::Reservation,
+        one_off::{OneOff, OneOffError, OneOffs, Piped, TOOL},
+    },
     volumes::{Volume, Volumes, job_memory::Work},
 };
 use futures_util::StreamExt;
@@ -43,7 +46,8 @@ const GUEST_COPY_STALL: DurationMs = DurationMs::from_secs(600);
 /// The volumes that are being copied.
 pub(crate) struct Copies {
     volumes: Arc<Mutex<BTreeSet<VolumeId>>>,
-    slots: TenantPool,
+    /// Reads of layers take them too.
+    pub(crate) slots: TenantPool,
 }
 
 impl Default for Copies {
@@ -78,9 +82,9 @@ impl Drop for Running {
 
 impl Copies {
     /// Starts a task that copies files into or out of a volume, and sends the response to the server.
-    pub(crate) fn start(&self, volumes: &Volumes, request: CopyAsk) {
+    pub(crate) fn start(&self, volumes: &Volumes, id: VolumeId, request: CopyAsk) {
         let Some(client) = volumes.context.link.copies() else { return };
-        let running = self.begin(volumes, request.volume);
+        let running = self.begin(volumes, id);
 
         tokio::spawn(async move {
             let answered = match (running, request.direction) {
@@ -114,7 +118,7 @@ impl Copies {
             };
 
             if let Err(error) = answered {
-                tracing::warn!(volume = %request.volume, %error, "cannot deliver the copy response");
+                tracing::warn!(volume = %id, %error, "cannot deliver the copy response");
             }
         });
     }
@@ -156,13 +160,25 @@ fn in_guest(
     image: Image,
     piped: Piped,
     from: impl Read,
-    mut to: impl Write,
+    to: impl Write,
 ) -> io::Result<()> {
     let tool = OneOff { piped: Some(piped), ..volume.tool(image, "the copy", &[TOOL, "idle"]) };
+    let reserved =
+        tokio_handle.block_on(volume.reserve(&tool.spec, Work::Transfer, &CancellationToken::new()));
     let one_offs = volume.context.one_offs.clone();
+    pipe_through(one_offs, tool, reserved.map_err(io::Error::other)?, tokio_handle, from, to)
+}
+
+/// Runs a tool that has a [`Piped`] command, and copies from `from` to `to`. Blocks until the tool has ended.
+pub(crate) fn pipe_through(
+    one_offs: OneOffs,
+    tool: OneOff,
+    reservation: Reservation,
+    tokio_handle: &Handle,
+    from: impl Read,
+    mut to: impl Write,
+) -> io::Result<()> {
     let cancel = CancellationToken::new();
-    let reserved = tokio_handle.block_on(volume.reserve(&tool.spec, Work::Transfer, &cancel));
-    let reservation = reserved.map_err(io::Error::other)?;
 
     // Run the tool in a task, which cancels it when no data has moved for a while.
     let progress = Arc::new(Notify::new());

@@ -31,7 +31,7 @@ mod tasks;
 mod verify;
 
 pub(crate) use background::{POLL, background, progress};
-pub(crate) use copy::Copies;
+pub(crate) use copy::{Copies, pipe_through};
 pub(crate) use database_steps::{Archive, DatabaseSteps};
 pub(crate) use error::Failed;
 pub(crate) use incremental::remove_unwanted_base;

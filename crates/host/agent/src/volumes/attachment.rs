@@ -25,11 +25,12 @@ use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, InstanceId, VolumeId,
     database::WAL_DIR,
-    plan::{InstanceSpec, Reason},
+    plan::{Desired, InstanceSpec, Reason},
     volume::{Condition, Handover, Mount, Storage},
 };
 use holdfast_volume_pool::Image;
 use std::{
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -110,6 +111,28 @@ impl Attachment {
         self.volumes().next()?.record().moved_from
     }
 
+    /// The volumes that wait for their first files, each with the instances whose layers have those.
+    pub(crate) fn unfilled(&self) -> BTreeMap<VolumeId, Vec<InstanceId>> {
+        let sources = self.volumes().map(|volume| (volume.id, volume.plan.borrow().filled_from.clone()));
+        sources.filter(|(_, instances)| !instances.is_empty()).collect()
+    }
+
+    /// The adopted volumes that its container has, and may still write.
+    pub(crate) fn adopted_dirs(&self) -> Vec<Bind> {
+        let spec = &self.writer.spec;
+        let mut binds = Vec::new();
+        for (claim, mount) in self.claims.iter().zip(&spec.volumes) {
+            if mount.adopted.is_some()
+                && spec.microvm.is_none()
+                && claim.is_held()
+                && claim.volume.blocker().is_none()
+            {
+                binds.push(Bind { source: claim.data(), mount: mount.clone() });
+            }
+        }
+        binds
+    }
+
     /// Whether the instance is the writer of all its volumes.
     pub(crate) fn access(&self) -> Access {
         if self.claims.iter().all(Claim::is_held) { Access::Writer } else { Access::Waiting }
@@ -146,7 +169,10 @@ impl Attachment {
     pub(crate) fn try_take(&mut self) -> Access {
         let id = self.writer.id;
         // Looked at first: giving back a part wakes all that wait, this instance too.
-        let are_all_free = self.claims.iter().all(|claim| claim.is_offered_to(id) && !claim.has_rivals());
+        let are_all_free = self
+            .claims
+            .iter()
+            .all(|claim| claim.is_offered_to(id) && !claim.has_rivals() && !awaits_layers(&claim.volume));
         if are_all_free && !self.claims.iter_mut().all(Claim::hold) {
             self.claims.iter_mut().for_each(Claim::release);
         }
@@ -382,6 +408,16 @@ pub(crate) fn runs_commands(spec: &InstanceSpec, volume: VolumeId) -> bool {
     spec.volumes
         .iter()
         .any(|mount| mount.volume == volume && mount.sharing.as_ref().is_none_or(|sharing| sharing.is_first))
+}
+
+/// Whether an instance whose layer fills a volume may still write to that layer.
+fn awaits_layers(volume: &Volume) -> bool {
+    let sources = volume.plan.borrow().filled_from.clone();
+    let context = &volume.context;
+    sources.iter().any(|id| {
+        let desired = context.plans.borrow().as_ref().and_then(|plan| Some(plan.instances.get(id)?.desired));
+        desired == Some(Desired::Running) || context.runtime.has_processes(*id)
+    })
 }
 
 fn is_too_small(volume: &Volume) -> bool {

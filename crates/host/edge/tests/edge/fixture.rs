@@ -175,6 +175,8 @@ impl ControlLink for ToControl {
             self.0.traffic.lock().expect("not poisoned").extend(traffic);
             let newest = self.0.plan.borrow().as_ref().map_or(Generation::ZERO, |plan| plan.generation);
             Ok(LeaseAnswer {
+                wants_data: false,
+                purged: Default::default(),
                 generation: newest,
                 server_time: Timestamp::ZERO,
                 cluster: "test".into(),

@@ -4,6 +4,7 @@ use crate::{
     check, context,
     protocol::{Cause, Failure, Space, Volume},
     shared::{
+        layer,
         seed::Seed,
         volume_root::{self, VolumeRoot},
     },
@@ -26,8 +27,10 @@ use std::{
 
 /// The root of the app.
 pub(super) const ROOT: &str = "/root";
-/// What the app has written over its image.
-pub(super) const UPPER: &str = "/scratch/upper";
+/// The image of the app.
+pub(super) const IMAGE: &str = "/image";
+/// The scratch disk, which has the app's layer.
+pub(super) const SCRATCH: &str = "/scratch";
 const BLOCK: u64 = 4096;
 
 // From linux/fs.h and linux/ext4.h.
@@ -80,10 +83,9 @@ impl Disk {
         Ok(Self { device, top: File::open(at)?, freezes: Mutex::new(()) })
     }
 
-    /// Mounts the scratch disk. Nothing on it is meant to survive a crash.
-    pub(super) fn scratch() -> io::Result<Self> {
-        let options = c"discard,nobarrier,noinit_itable,errors=continue,no_prefetch_block_bitmaps";
-        Self::mount("scratch", Path::new("/scratch"), options)
+    /// Mounts the disk of a layer.
+    pub(crate) fn layer(serial: &str, at: &Path) -> io::Result<Self> {
+        Self::mount(serial, at, c"discard,noinit_itable,errors=continue,no_prefetch_block_bitmaps")
     }
 
     fn setting(&self, name: &str) -> PathBuf {
@@ -114,23 +116,23 @@ impl Disk {
     }
 }
 
-/// Joins the image and the scratch disk at [`ROOT`], as the agent does for a container.
-pub(super) fn mount_root() -> Result<(), Failure> {
-    let root_disk = device("root")?;
-    let image =
-        mount(root_disk, "/image", "erofs", c"").and_then(|()| fs::metadata("/image")).map_err(|error| {
-            Cause::RootDisk.with(format!("its root disk was damaged, and is made again: {error}"))
-        })?;
-    Ok(context("its scratch disk", mount_overlay(&image))?)
+/// Mounts the app's image at [`IMAGE`].
+pub(super) fn mount_image() -> Result<(), Failure> {
+    mount(device("root")?, IMAGE, "erofs", c"").map_err(|error| {
+        Cause::RootDisk.with(format!("its root disk was damaged, and is made again: {error}"))
+    })
 }
 
-/// Mounts the overlay at [`ROOT`]. Its top directory gets the mode and the owner of the image's.
-fn mount_overlay(image: &fs::Metadata) -> io::Result<()> {
-    fs::create_dir(UPPER)?;
-    fs::create_dir("/scratch/work")?;
-    fs::set_permissions(UPPER, Permissions::from_mode(image.mode()))?;
-    chown(UPPER, Some(image.uid()), Some(image.gid()))?;
-    let options = c"lowerdir=/image,upperdir=/scratch/upper,workdir=/scratch/work,redirect_dir=on,volatile";
+/// Joins the image and the layer at [`ROOT`], as the agent does for a container. The top directory gets the mode and the
+/// owner of the image's.
+pub(super) fn mount_root() -> io::Result<()> {
+    let image = fs::metadata(IMAGE)?;
+    let upper = Path::new(SCRATCH).join(layer::FILES);
+    fs::create_dir_all("/scratch/work")?;
+    fs::set_permissions(&upper, Permissions::from_mode(image.mode()))?;
+    chown(&upper, Some(image.uid()), Some(image.gid()))?;
+    let options =
+        c"lowerdir=/image,upperdir=/scratch/scratch,workdir=/scratch/work,redirect_dir=on,index=off";
     mount("overlay", ROOT, "overlay", options)
 }
 
@@ -159,8 +161,9 @@ pub(super) fn prepare_volume(index: usize, volume: &Volume) -> Result<Disk, Fail
         Cause::DamagedVolume.with(text)
     })?;
 
-    let content = crate::shared::open_in(ROOT.as_ref(), path, OFlags::DIRECTORY, ResolveFlags::empty())?;
-    let seed = volume.seed.clone().map(Seed::Directory);
+    let content = crate::shared::open_in(IMAGE.as_ref(), path, OFlags::DIRECTORY, ResolveFlags::empty())?;
+    let shows_image = volume.adopted.as_ref().is_some_and(|adopted| adopted.shows_image);
+    let seed = if shows_image { Some(Seed::EMPTY) } else { volume.seed.clone().map(Seed::Directory) };
     let top = VolumeRoot { dir: &mount_point.join("data"), content, seed, owners: volume.owners };
     top.prepare().map_err(|error| Cause::Volume.with(volume_root::explain(path, &error)))?;
     Ok(disk)

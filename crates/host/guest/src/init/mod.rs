@@ -7,6 +7,7 @@
 
 mod command;
 pub(crate) mod disks;
+mod layer;
 mod mounts;
 mod network;
 mod samples;
@@ -16,6 +17,7 @@ use crate::{
     protocol::{self, App, Command, Failure, Frame, Reply, Request, Sample},
     shared::{
         archive::{self, Owners},
+        layer::Finding,
         program_check::{self, Unrunnable},
     },
 };
@@ -75,8 +77,8 @@ struct Guest {
     started: OnceLock<Started>,
     /// The commands that run, by name. Each has its input until that has ended.
     commands: Mutex<BTreeMap<String, Option<Arc<Input>>>>,
-    /// [`Sample::written`].
-    written: Mutex<(u64, String)>,
+    /// [`Sample::data`].
+    data: Mutex<Option<Vec<Finding>>>,
     /// When the samples were sent that the shim has not answered yet. TCP bounds their number.
     unanswered: Mutex<VecDeque<Instant>>,
     sampler: OnceLock<Thread>,
@@ -107,7 +109,10 @@ pub fn run() -> io::Result<Infallible> {
     context("the link to the host", network::open_control())?;
 
     // The threads below use both until the guest ends.
-    let guest: &'static Guest = Box::leak(Box::new(Guest::new(Disk::scratch()?)));
+    let guest: &'static Guest =
+        Box::leak(Box::new(Guest::new(Disk::layer("scratch", disks::SCRATCH.as_ref())?)));
+    // The host sends the configuration again.
+    let _the_disk_is_new = fs::remove_dir_all(protocol::CONFIG);
     let listener = TcpListener::bind(protocol::GUEST)?;
     let control = context("the shim", TcpStream::connect(protocol::HOST))?;
     let control: &'static TcpStream = Box::leak(Box::new(control));
@@ -178,7 +183,7 @@ impl Guest {
             scratch,
             started: OnceLock::new(),
             commands: Mutex::default(),
-            written: Mutex::default(),
+            data: Mutex::default(),
             unanswered: Mutex::default(),
             sampler: OnceLock::new(),
             connections: AtomicUsize::new(0),
@@ -217,6 +222,7 @@ impl Guest {
                 let disk = volumes.get(&volume).ok_or(io::Error::from(io::ErrorKind::NotFound))?;
                 freeze(stream, disk)
             }
+            Request::Ready => layer::open()?.mark_ready().and_then(|()| protocol::send(stream, &Reply::Done)),
             Request::Resize(..) | Request::Signal(_) | Request::Tick { .. } => {
                 Err(io::ErrorKind::InvalidData.into())
             }
@@ -226,12 +232,7 @@ impl Guest {
 
     /// Mounts the disks, runs the app until it exits, and sends its last measurements and exit code to the host.
     fn run_app(&self, stream: &TcpStream, app: &'static App, command: &Command) -> Result<(), Failure> {
-        disks::mount_root()?;
-        let mut volumes = BTreeMap::new();
-        for (index, volume) in app.volumes.iter().enumerate() {
-            volumes.insert(volume.id.clone(), disks::prepare_volume(index, volume)?);
-        }
-
+        let volumes = layer::prepare(app)?;
         let (mut running, tcp_tables) = start_app(app, command)?;
         let pid = running.pid;
         let started_at = Instant::now();
@@ -250,7 +251,12 @@ impl Guest {
             code
         })?;
 
-        let last_sample = Sample { survivors, ..self.sample() };
+        // What cannot be moved now stays in the layer, and is moved by the next start.
+        let _ = layer::finish(app);
+        let last_sample = Sample { survivors, data: Some(layer::find_data(app)), ..self.sample() };
+        if app.keep.is_some() {
+            let _it_has_its_journal = rustix::fs::syncfs(&self.scratch.top);
+        }
 
         // Freeze the volumes to flush them, because QEMU is killed next. Freezing fails if the host has already frozen
         // the volume, but then the volume is flushed already.

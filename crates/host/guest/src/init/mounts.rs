@@ -61,7 +61,8 @@ fn open_source(mount: &Mount) -> io::Result<Option<BindSource>> {
         "cgroup" => APP_GROUP.as_ref(),
         _ => return Ok(None),
     };
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let flags =
+        OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
     let tree = context(path.display(), rustix::mount::open_tree(CWD, path, flags))?;
     Ok(Some(BindSource { tree, is_dir: path.is_dir() }))
 }
@@ -93,7 +94,7 @@ fn make(mount: &Mount, source: Option<BindSource>) -> io::Result<()> {
             "noexec" => flags |= MountFlags::NOEXEC,
             "nodev" => flags |= MountFlags::NODEV,
             // These options need no flag here.
-            "bind" | "rw" | "exec" | "relatime" | "strictatime" => {}
+            "bind" | "rbind" | "rw" | "exec" | "relatime" | "strictatime" => {}
             other => fs_options.push(other),
         }
     }

@@ -1,10 +1,10 @@
 //! The guest's connection to the shim: samples go out; signals, the time and the limit of the scratch disk come in.
 
-use super::{APP_GROUP, Guest, disks};
+use super::{APP_GROUP, Guest, layer};
 use crate::{
     check, lock,
     protocol::{self, Reply, Request, SAMPLE_ITEMS, Sample},
-    shared::{counter, programs, scratch},
+    shared::{counter, programs},
 };
 use rustix::time::{ClockId, Timespec};
 use std::{
@@ -19,8 +19,10 @@ use std::{
 
 /// The time between samples is a tenth of the app's age within these bounds, so that its ports are noticed soon.
 const INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// The scratch disk is searched for data after so many of the longer intervals.
+/// The scratch disk is searched for data when its usage has changed, and else after so many of the longer intervals.
 const SCAN_ROUNDS: usize = 50;
+/// The pause after a search is at least so many times as long as the search.
+const SCAN_PAUSE_FACTOR: u32 = 50;
 /// A clock that is surely further from the host's is set. Otherwise it is adjusted slowly.
 const STEP_SECONDS: f64 = 0.1;
 
@@ -38,7 +40,7 @@ impl Guest {
             needed_memory: memory.saturating_sub(reclaimable),
             oom_kills: counter(&read_app_group("memory.events"), "oom_kill"),
             scratch: self.scratch.space(),
-            written: lock(&self.written).clone(),
+            data: lock(&self.data).clone(),
             tcp: listeners(pid, "tcp", "0A"),
             udp: listeners(pid, "udp", "07"),
             programs: programs::of(pid).iter().map(|name| name.chars().take(64).collect()).collect(),
@@ -87,16 +89,23 @@ impl Guest {
     /// Does what may take long: grows volumes, and looks for data on the scratch disk.
     pub(super) fn keep_disks(&self) {
         let mut sizes = BTreeMap::new();
+        let mut searched_usage = 0;
+        let mut next_search = Instant::now();
         for round in (1..=SCAN_ROUNDS).cycle() {
             std::thread::sleep(INTERVAL.1);
-            if let Some(started) = self.started.get() {
-                for (id, disk) in &started.volumes {
-                    let size = sizes.entry(id).or_default();
-                    *size = disk.grow(*size).unwrap_or(*size);
-                }
+            let Some(started) = self.started.get() else { continue };
+            for (id, disk) in &started.volumes {
+                let size = sizes.entry(id).or_default();
+                *size = disk.grow(*size).unwrap_or(*size);
             }
-            if round == SCAN_ROUNDS {
-                *lock(&self.written) = scratch::written(disks::UPPER.as_ref());
+
+            let usage = self.scratch.space().used;
+            let began = Instant::now();
+            if (usage != searched_usage || round == SCAN_ROUNDS) && began >= next_search {
+                let data = layer::find_data(started.app);
+                *lock(&self.data) = Some(data);
+                searched_usage = usage;
+                next_search = began + began.elapsed() * SCAN_PAUSE_FACTOR;
             }
         }
     }

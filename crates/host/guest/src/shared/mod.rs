@@ -1,10 +1,10 @@
 //! What the agent does for a container, and the init of a microVM for its app. Each exists once, so both behave alike.
 
+pub mod layer;
 pub mod netlink;
 pub mod ownership;
 pub mod program_check;
 pub mod programs;
-pub mod scratch;
 pub mod seed;
 pub mod volume_root;
 

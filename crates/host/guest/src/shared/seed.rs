@@ -33,6 +33,9 @@ impl std::fmt::Debug for Seed {
 }
 
 impl Seed {
+    /// Leaves a volume empty.
+    pub const EMPTY: Self = Self::Listed { directories: Vec::new(), files: Vec::new() };
+
     /// Writes the content into an empty directory that no instance sees. `owner` gets all of it, and may change it.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use crate::{
     client::Wire,
     operation::PathParams,
     routes,
-    volume_copy::{CopyQuery, MEDIA},
+    volume_copy::{CopyQuery, LayerQuery, MEDIA},
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
@@ -25,6 +25,19 @@ impl Client {
         let request = self.wire.open(Method::POST, &routes::VOLUME_COPY_OUT.filled(volume));
         let request = request.query(&[("path", &query.path)]).query(&[("snapshot", query.snapshot)]);
         Ok(self.wire.bytes(self.wire.send(request.query(&[("backup", &query.backup)])).await?))
+    }
+
+    /// The frames of files of a layer, or of their listing.
+    ///
+    /// # Errors
+    /// As any call.
+    pub async fn read_layer(
+        &self,
+        layer: PathParams<'_>,
+        query: &LayerQuery,
+    ) -> Result<impl Stream<Item = Result<Bytes, ClientError>> + Send + use<>, ClientError> {
+        let request = self.wire.open(Method::POST, &routes::LAYER_COPY_OUT.filled(layer));
+        Ok(self.wire.bytes(self.wire.send(request.query(query)).await?))
     }
 
     /// Sends frames from [`crate::volume_copy::produce`] into a volume, and waits until their files are durable.

@@ -218,6 +218,14 @@ operations! {
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/attach", Deploy) => Command;
     /// Detach a volume, with a deploy; its data is kept
     VOLUME_DETACH: Order = order("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/detach", Deploy) => Command;
+    /// Give the data that instances have written outside of volumes a volume, and restart them
+    ADOPT: Write<crate::AdoptRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/adopt", Deploy) => Nothing;
+    /// List the writable layers that are kept of instances that have ended
+    LAYERS: List<crate::LayerRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/layers", Exec).by_leader_first() => Nothing;
+    /// Copy or list files of the writable layer of an instance
+    LAYER_COPY_OUT: Text =
+        text("/v1/orgs/{org}/apps/{app}/envs/{env}/layers/{id}/copy-out", May(Exec), crate::volume_copy::MEDIA)
+            .method("POST").query(&["path", "before_reset", "list", "node", "release"]).by_local() => Session;
     /// Take or delete a snapshot, make a backup, or verify one
     VOLUME_TASK: Write<crate::VolumeTaskRequest> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/tasks", Deploy) => Nothing;

@@ -80,7 +80,7 @@ pub enum Exposure {
     Command,
     /// It reads or writes the volume that its path names. That is checked before its handler runs.
     Volume,
-    /// It opens a session in an instance. That is checked when the instance is chosen.
+    /// It opens a session in an instance, or reads its layer. That is checked when the instance is chosen.
     Session,
     /// Its answer has the content of mounted files, which is hidden from callers who fail the check.
     Files,

@@ -19,6 +19,7 @@ pub enum Command {
     Certificate(CertificateCommand),
     Cluster(ClusterCommand),
     Config(ConfigCommand),
+    Data(crate::adopted_data::DataCommand),
     Deploy(DeployCommand),
     /// Sets the domain of generated host names.
     Domain(HostName),

@@ -230,6 +230,7 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
         return Ok(decision);
     }
 
+    crate::adopted_data::decide::check(state, &decision.events, context)?;
     crate::preview_roles::check(state, &decision, context)?;
     crate::microvms::check_planned(state, &decision.events, context)?;
     crate::images::check_deploy(state, &decision.events, context)?;
@@ -258,6 +259,7 @@ pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> R
         Command::Certificate(command) => certificates::decide(state, command, context),
         Command::Cluster(command) => cluster::decide(state, command, context),
         Command::Config(command) => config::decide(state, command, context),
+        Command::Data(command) => crate::adopted_data::decide::decide(state, command, context),
         Command::Deploy(command) => deploys::decide(state, command, context),
         Command::Domain(domain) => crate::routes::generated::decide(state, domain),
         Command::FromProject { apply, project } => {

@@ -15,6 +15,8 @@ pub enum Rejection {
     NotFound { what: String },
     #[error("{0}")]
     Manifest(#[from] ValidationError),
+    #[error("{0}")]
+    Data(#[from] crate::adopted_data::DataRefusal),
     #[error("{route} already belongs to another environment")]
     RouteTaken { route: String },
     #[error("the name {name} is taken by another {what}")]
@@ -137,6 +139,7 @@ impl Rejection {
             | Self::NoSpareHost { .. }
             | Self::SplitData { .. }
             | Self::Microvm(MicrovmRefusal::SharedVolume { .. })
+            | Self::Data(_)
             | Self::Range(_)
             | Self::Run(_)
             | Self::LastOwner

@@ -47,6 +47,9 @@ impl State {
     /// or all of one process.
     pub fn is_as_of(&self, instance: &Instance, id: DeployId) -> bool {
         let Some(deploy) = self.deploys.get(&id) else { return false };
+        if self.lacks_adopted_volume(instance) {
+            return false;
+        }
         if instance.deploy == id {
             return true;
         }

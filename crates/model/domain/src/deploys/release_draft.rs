@@ -10,7 +10,7 @@ use crate::{
 use holdfast_types::{
     Name, OrgId,
     image::{Pins, ResolvedImage},
-    manifest::{HealthKind, Manifest, Route, RouteMode, RouteUrls, Scheme},
+    manifest::{EnvLabel, HealthKind, Manifest, Route, RouteMode, RouteUrls, Scheme},
 };
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub struct Draft {
     /// The manifest that is stored.
     pub declared: Manifest,
-    /// The manifest that runs: with what its images supply.
+    /// The manifest that runs: with what its images supply, and with adopted volumes.
     pub manifest: Manifest,
     pub images: Pins,
     /// The settings that the user should add to the manifest.
@@ -73,7 +73,9 @@ impl State {
 
         warnings.extend(names.fill(&mut declared, images, ports)?);
         let images = Pins::new(&declared, |name, _| Arc::new(ResolvedImage::clone(images.get(name))));
-        Ok(Draft { manifest: declared.with_image_defaults(&images)?, declared, images, warnings })
+        let env_id = self.env_of(org, &EnvLabel { app: manifest.app.clone(), env: env.clone() });
+        let manifest = self.with_adopted(env_id, declared.with_image_defaults(&images)?);
+        Ok(Draft { manifest, declared, images, warnings })
     }
 
     /// The URLs that the processes of a valid manifest would have in an environment. A build needs them, so they do not

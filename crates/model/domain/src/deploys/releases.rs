@@ -57,7 +57,7 @@ pub struct Release {
     pub number: u32,
     /// The newest commit that was deployed as this release.
     pub commit: Option<holdfast_types::git::Commit>,
-    /// What runs: the declared manifest, with what its images supply.
+    /// What runs: the declared manifest, with what its images supply and the volumes that its environment has adopted.
     #[serde(with = "as_text")]
     pub manifest: Box<Manifest>,
     /// The declared manifest, if that differs.
@@ -215,6 +215,7 @@ impl State {
         release.share_files(earlier_files);
 
         self.releases.insert(id, Arc::new(release));
+        self.complete_release(id);
         self.with_env(env, envelope, |env| env.releases.push(id));
         self.forget_old_releases(env);
     }
@@ -300,6 +301,7 @@ fn is_same_process(old: &Process, new: &Process) -> bool {
         depends_on: new.depends_on.clone(),
         needs_only_started: new.needs_only_started.clone(),
         aliases: new.aliases.clone(),
+        disposable: new.disposable.clone(),
         image: new.image.clone(),
         pull: new.pull,
         database,

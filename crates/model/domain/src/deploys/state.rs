@@ -148,6 +148,8 @@ pub struct Environment {
     pub maintenance: Option<crate::maintenance::Maintenance>,
     /// For each volume name: the release of the last apply or rollback that had it.
     pub volume_releases: BTreeMap<Name, ReleaseId>,
+    /// What its processes have written outside of the volumes that its manifests declare.
+    pub data: Arc<crate::adopted_data::EnvData>,
     /// The project that it was last deployed from; none if no apply has named one.
     pub project: Option<holdfast_types::project::ProjectId>,
     /// Who has changed it lately, and who has applied a file since.
@@ -199,6 +201,7 @@ impl State {
                     paused_schedules: BTreeSet::new(),
                     maintenance: None,
                     volume_releases: BTreeMap::new(),
+                    data: Arc::default(),
                     project: None,
                     recent_changes: Arc::default(),
                     past_hosts: BTreeSet::new(),
@@ -224,6 +227,7 @@ impl State {
             Event::CapSet { process, cap, .. } => self.apply_cap(envelope, id, &process, cap),
             Event::Stop(event) => self.apply_stop(envelope, id, &event),
             Event::Maintenance(event) => self.apply_maintenance(envelope, id, event),
+            Event::Data(event) => self.apply_data(envelope, id, &event),
             Event::ProjectSet { project, .. } => self.with_env(id, envelope, |env| {
                 env.project = Some(project);
                 env.sequence = envelope.sequence;

@@ -8,6 +8,7 @@ use super::{
 use crate::{
     decide::{Context, Decision, Rejection, conflict, done, missing},
     event::Event,
+    feature_gates::Feature,
     nodes::NodeHealth,
     routes::backends::served_routes,
     sleep::{Home, MemorySource},
@@ -15,6 +16,7 @@ use crate::{
 };
 use holdfast_types::{
     DeployId, EnvId, InstanceId, Name, NodeId, ReleaseId, RouteId,
+    layer::{DATA_PATHS_MAX, DataPath},
     manifest::Strategy,
     microvm::with_overhead,
     plan::{Change, Transition},
@@ -319,6 +321,14 @@ fn lose(state: &State, id: InstanceId) -> Result<Decision, Rejection> {
     Ok(done(vec![Event::InstanceLost { instance: id }], "lost with its node"))
 }
 
+/// Whether the log can take this report of the data that an instance has outside of volumes.
+fn is_valid_data(state: &State, instance: &Instance, data: &[DataPath]) -> bool {
+    state.supports(Feature::V1_2)
+        && !instance.is_run
+        && data.len() <= DATA_PATHS_MAX
+        && data.iter().all(DataPath::is_valid_finding)
+}
+
 /// Applies what an agent reports. Reports about forgotten instances, instances of other nodes, and repeated
 /// reports are ignored.
 fn report(state: &State, node: NodeId, transitions: &[Transition]) -> Decision {
@@ -330,6 +340,11 @@ fn report(state: &State, node: NodeId, transitions: &[Transition]) -> Decision {
             continue;
         }
         if matches!(transition.change, Change::Ended(_)) && !instance.is_run {
+            continue;
+        }
+        if let Change::Wrote(data) = &transition.change
+            && !is_valid_data(state, instance, data)
+        {
             continue;
         }
 

@@ -60,8 +60,12 @@ impl Sharer<'_> {
         volume_handover::common_node(state, self.name.as_str(), &self.volumes(state))
     }
 
-    /// Whether another instance has one of its volumes to itself, or has one that a restore replaced.
+    /// Whether another instance has one of its volumes to itself, has one that a restore replaced, or has the
+    /// data of one in its layer.
     pub(crate) fn conflicts_with(self, state: &State, other: InstanceId) -> bool {
+        if state.fills_volume_of(other, self.env, self.name) {
+            return true;
+        }
         state.volumes.of_instance(other).any(|(_, volume)| {
             volume.replica == 0
                 && self.manifest.shared_volumes_of(self.name).any(|it| it.name == volume.name)

@@ -256,6 +256,11 @@ impl State {
                     instance.report = *report_number;
                 }
 
+                self.follow_data(envelope);
+                if matches!(change, Change::Wrote(_)) {
+                    return;
+                }
+
                 // If the instance executes a one-off run, the run handles the report first and may consume it.
                 let is_run = self.runs.get(id).is_some();
                 let changes_instance =
@@ -476,7 +481,7 @@ impl State {
                 self.step_instance(envelope, id, Failed);
             }
             Change::Stopped => self.stop_instance(envelope, id),
-            Change::Ended(_) => {}
+            Change::Ended(_) | Change::Wrote(_) => {}
             Change::Collected => {
                 self.stop_instance(envelope, id);
                 self.forget_instance(envelope, id);

@@ -381,6 +381,7 @@ pub(super) fn allocate(
         let is_duplicate = other.is_live()
             && other.deploy == deploy
             && !state.has_outdated_cap(other)
+            && !state.lacks_adopted_volume(other)
             && state.replica_of(id) == Some(replica);
         if is_duplicate {
             return Err(conflict(

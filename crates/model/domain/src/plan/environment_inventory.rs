@@ -402,8 +402,10 @@ impl<'a> Inventory<'a> {
             return false;
         }
 
-        // An instance with an outdated memory cap is replaced, provided that there is a deploy to replace it from.
-        if target.is_some() && self.state.has_outdated_cap(instance) {
+        // An instance with an outdated memory cap, or without an adopted volume, is replaced, provided that there is a
+        // deploy to replace it from.
+        let is_outdated = self.state.has_outdated_cap(instance) || self.state.lacks_adopted_volume(instance);
+        if target.is_some() && is_outdated {
             return false;
         }
 

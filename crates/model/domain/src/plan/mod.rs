@@ -19,6 +19,7 @@
 //!   or a move, which stop it first, or by the promotion of its standby.
 //! - bounded: one pass returns at most [`PLAN_STEPS`] steps.
 
+mod adopted_data;
 mod alerts;
 pub(crate) mod answer_statistics;
 mod answer_trial;

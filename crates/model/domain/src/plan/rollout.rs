@@ -87,6 +87,10 @@ impl Round {
             return pass.bounded();
         }
 
+        if pass.reconcile_data() {
+            return pass.bounded();
+        }
+
         pass.activate_routes();
         pass.withdraw_failed();
         pass.end_waiting();
@@ -676,6 +680,7 @@ fn needs_placement_retry(inventory: &Inventory<'_>) -> bool {
     }
 
     !inventory.misplaced.is_empty()
+        || inventory.has_uploads_on_offline_node()
         || !inventory.undersized().is_empty()
         || inventory.missing_shared_volume().is_some()
 }

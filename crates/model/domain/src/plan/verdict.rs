@@ -79,6 +79,7 @@ impl<'a> Verdicts<'a> {
         let mut reasons = differences(&inventory, &self.shortfalls);
         reasons.extend(symptoms::of_volumes(&inventory));
         reasons.extend(symptoms::of_databases(&inventory));
+        reasons.extend(inventory.data_lines());
         // Nodes report only to the leader, so only the leader knows the state of the network.
         let is_leader = self.network.is_some();
         if let Some(network) = &self.network {

@@ -330,7 +330,8 @@ impl State {
             | Change::Unready { .. }
             | Change::Crashed { .. }
             | Change::Restarting
-            | Change::Finished => return false,
+            | Change::Finished
+            | Change::Wrote(_) => return false,
             Change::Booting => {
                 run.started.get_or_insert(envelope.at);
                 self.touch_run(envelope, id);

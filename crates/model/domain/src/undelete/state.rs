@@ -55,6 +55,11 @@ pub struct KeptEnv {
 }
 
 impl State {
+    /// Whether an environment is deleted, and cannot be brought back.
+    pub fn is_purged(&self, env: EnvId) -> bool {
+        self.is_deleted(env) && self.kept_env(env).is_none()
+    }
+
     /// What is kept of an environment, if it is deleted and can be brought back.
     pub fn kept_env(&self, env: EnvId) -> Option<&KeptEnv> {
         self.kept.get(&KeptId::Env(env))?.env.as_deref()

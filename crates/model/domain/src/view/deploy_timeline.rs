@@ -198,6 +198,7 @@ fn phase_of(event: &Event) -> Option<(Phase, Option<String>)> {
             Outcome::Failed | Outcome::Missed => (Phase::Failed, Some(end.detail.clone())),
         },
         Event::InstanceChanged { change, .. } => match change {
+            Change::Wrote(_) => return None,
             Change::Preparing => (Phase::Pulling, None),
             Change::Booting | Change::Restarting => (Phase::Starting, None),
             Change::Finished => (Phase::Ended, None),

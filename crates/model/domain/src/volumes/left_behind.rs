@@ -41,6 +41,7 @@ impl State {
 
     /// The volumes that an apply of this manifest would create while it leaves data behind, in the manifest's order.
     pub fn left_behind(&self, env: EnvId, manifest: &Manifest) -> Vec<LeftBehind> {
+        let manifest = &self.with_adopted(Some(env), manifest.clone());
         self.with_renames(env, manifest).left_behind_by_names(env, manifest)
     }
 

@@ -45,6 +45,7 @@ impl State {
             sending: self.sending(id, volume),
             receiving: self.receiving(id, volume),
             keeps_backup_base,
+            filled_from: self.layers_to_fill(volume.env, id),
             replication: self.replication(id, volume),
             points: self.points_plan(id, volume),
         })
@@ -115,7 +116,14 @@ pub(crate) fn mounts(state: &State, instance: InstanceId, manifest: &Manifest) -
         if let Some((volume, _)) =
             state.volumes.of_instance(instance).find(|(_, volume)| volume.name == *present_name)
         {
-            mounts.push(Mount { volume, path: path.to_owned(), owner: owner.map(str::to_owned), sharing });
+            let adopted = state.adopted_at(record, present_name, path);
+            mounts.push(Mount {
+                volume,
+                path: path.to_owned(),
+                owner: owner.map(str::to_owned),
+                sharing,
+                adopted,
+            });
         }
     }
     mounts

@@ -172,6 +172,10 @@ impl State {
             record.volume_releases.insert(exchange(&name, one, other).clone(), release);
         }
 
+        if record.data.of_volume(one).or(record.data.of_volume(other)).is_some() {
+            Arc::make_mut(&mut record.data).exchange_names(one, other);
+        }
+
         for id in record.releases.clone() {
             let Some(release) = self.releases.get(&id) else { continue };
             self.set_volume_names(id, release.volume_names.exchanged(&release.manifest, one, other));

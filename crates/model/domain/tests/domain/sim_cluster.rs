@@ -208,6 +208,7 @@ impl SimCluster {
             generation,
             microvms,
             no_user_namespaces,
+            layers: Default::default(),
             builds: machine.builds,
             ..seen
         });

@@ -162,6 +162,10 @@ pub enum Symptom {
     DatabaseStopped,
     /// The process is a database that a user has scaled to 0.
     DatabaseScaledToZero,
+    /// The process has written data that is in no volume, and so in no backup.
+    DataOutsideVolume,
+    /// The process runs without files that it has written earlier.
+    FilesLeftBehind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

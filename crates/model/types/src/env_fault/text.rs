@@ -47,6 +47,9 @@ impl EnvFault {
             Self::Symptom { symptom: Symptom::NoSpareHost, .. } => "room for the loss of one host",
             Self::Symptom { symptom: Symptom::NoRoomToWake, .. } => "room to wake",
             Self::Symptom { symptom: Symptom::CannotSleep, .. } => "on one host",
+            Self::Symptom { symptom: Symptom::DataOutsideVolume | Symptom::FilesLeftBehind, .. } => {
+                "in a volume"
+            }
             Self::Task { .. } => "succeeded",
             Self::RoutePending { .. } | Self::RouteClosed { .. } | Self::RouteUnreachable { .. } => "active",
             Self::LinkDown { .. } | Self::LinksUnknown => "up",
@@ -77,6 +80,8 @@ impl EnvFault {
             Self::Symptom { symptom: Symptom::ConnectionsNotAllowed, .. } => "refused",
             Self::Symptom { symptom: Symptom::NoSpareHost | Symptom::NoRoomToWake, .. } => "not enough room",
             Self::Symptom { symptom: Symptom::CannotSleep, .. } => "on several hosts",
+            Self::Symptom { symptom: Symptom::DataOutsideVolume, .. } => "in no volume",
+            Self::Symptom { symptom: Symptom::FilesLeftBehind, .. } => "left behind",
             Self::Symptom { symptom: Symptom::RefusesClients, .. } => "refused",
             Self::Symptom { symptom: Symptom::DatabaseStopped | Symptom::DatabaseScaledToZero, .. } => {
                 "stopped"
@@ -224,6 +229,9 @@ impl EnvFault {
             Self::Symptom { process, symptom: Symptom::DatabaseScaledToZero, .. } => {
                 format!("scale {process}=1")
             }
+            Self::Symptom { process, symptom: Symptom::DataOutsideVolume, .. } => {
+                format!("volumes adopt {process}")
+            }
             Self::Answers { process, .. } => format!("logs --process {process}"),
             Self::Task { task, is_scheduled: true, .. } => format!("tasks runs {task}"),
             Self::Volume { name, state, .. } if state.is_alert() => format!("volumes show {name}"),
@@ -247,6 +255,7 @@ impl EnvFault {
                     return None;
                 }
                 Symptom::ConnectionsNotAllowed | Symptom::NoSpareHost | Symptom::CannotSleep => return None,
+                Symptom::DataOutsideVolume | Symptom::FilesLeftBehind => return None,
             },
             Self::RouteUnreachable { cause: Unreachable::NoEdge, .. } => {
                 "holdfast nodes join-token --role edge"
@@ -304,6 +313,8 @@ impl Symptom {
             Self::RefusesClients => "refuses new clients",
             Self::DatabaseStopped => "is stopped",
             Self::DatabaseScaledToZero => "is scaled to 0",
+            Self::DataOutsideVolume => "has data without a backup",
+            Self::FilesLeftBehind => "runs without some of its files",
         }
     }
 
@@ -316,6 +327,7 @@ impl Symptom {
             Self::NoSpareHost => "spare host",
             Self::RefusesClients | Self::DatabaseStopped | Self::DatabaseScaledToZero => "clients",
             Self::NoRoomToWake | Self::CannotSleep => "sleep",
+            Self::DataOutsideVolume | Self::FilesLeftBehind => "data",
         }
     }
 }

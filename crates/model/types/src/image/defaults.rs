@@ -3,10 +3,14 @@
 use crate::{
     Name,
     image::{ImageDefaults, Pins},
-    manifest::{Manifest, Port, Process, ValidationError},
+    limits,
+    manifest::{Manifest, Port, Process, ValidationError, Volume},
     secret_reference, web_port,
 };
 use std::{collections::BTreeMap, path::Path};
+
+/// A `VOLUME` in a folder with one of these names holds nothing that has to last.
+const TEMPORARY_FOLDERS: [&str; 7] = ["tmp", "temp", "run", "cache", ".cache", "log", "logs"];
 
 impl Manifest {
     /// Returns a copy of the manifest in which missing ports and health checks are filled in from its images.
@@ -92,14 +96,43 @@ impl Manifest {
         Some(number)
     }
 
-    /// The paths that the image of a process declares with `VOLUME`, and that are in none of its volumes or `tmpfs`.
+    /// The paths that the image of a process declares with `VOLUME`, and that are in none of its volumes. Paths for
+    /// temporary files are left out, and so are those in a `tmpfs` or a disposable path.
     pub fn ephemeral_paths<'a>(&self, images: &'a Pins, name: &Name) -> Vec<&'a str> {
         let Some(process) = self.processes.get(name) else { return Vec::new() };
-        let mut mounts: Vec<&str> = self.mounts_of(name).map(|(_, path)| path).collect();
-        mounts.extend(process.tmpfs.keys().map(String::as_str));
+        let mut covered: Vec<&str> = self.mounts_of(name).map(|(_, path)| path).collect();
+        covered.extend(process.tmpfs.keys().chain(&process.disposable).map(String::as_str));
 
-        let declared = images.get(Some(name)).defaults.volumes.iter().map(String::as_str);
-        declared.filter(|path| !mounts.iter().any(|mount| Path::new(path).starts_with(mount))).collect()
+        let mut paths = Vec::new();
+        for path in &images.get(Some(name)).defaults.volumes {
+            let is_covered = covered.iter().any(|outer| Path::new(path).starts_with(outer));
+            if !is_covered && !path.split('/').any(|part| TEMPORARY_FOLDERS.contains(&part)) {
+                paths.push(path.as_str());
+            }
+        }
+        paths
+    }
+
+    /// Those of [`Self::ephemeral_paths`] that get a volume when the process has one instance. No volume can have another
+    /// mount in it, and a managed database has all the volumes that it needs.
+    pub fn image_volume_paths<'a>(&self, images: &'a Pins, name: &Name) -> Vec<&'a str> {
+        let Some(process) = self.processes.get(name).filter(|process| process.database.is_none()) else {
+            return Vec::new();
+        };
+        let mut mounts: Vec<&str> = self.mounts_of(name).map(|(_, path)| path).collect();
+        let free_count = limits::PROCESS_VOLUMES.saturating_sub(mounts.len());
+        mounts.extend(process.folders.iter().map(|folder| folder.path.as_str()));
+
+        let mut paths = Vec::new();
+        for path in self.ephemeral_paths(images, name) {
+            let path = path.trim_end_matches('/');
+            let is_free = mounts.iter().all(|mount| !Volume::overlap(mount, path));
+            if is_free && Volume::path_problem(path).is_none() && paths.len() < free_count {
+                paths.push(path);
+                mounts.push(path);
+            }
+        }
+        paths
     }
 
     /// Where it loses or splits data with these images and instance counts.
@@ -108,8 +141,8 @@ impl Manifest {
         for name in self.processes.keys() {
             warnings.extend(self.ephemeral_paths(images, name).into_iter().map(|path| {
                 format!(
-                    "the image of {name} keeps data in {path} (VOLUME), which is lost when an instance ends: mount a \
-                     volume there, or a tmpfs if it may be lost"
+                    "the image of {name} keeps data in {path} (VOLUME), which has no volume: mount one there, or \
+                     list the path in `disposable`"
                 )
             }));
             warnings.extend(replicas.get(name).and_then(|count| self.scale_warning(name, *count)));

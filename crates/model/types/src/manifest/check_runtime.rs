@@ -12,6 +12,8 @@ const DOMAIN_BYTES: usize = 253;
 const EXTRA_HOSTS: usize = 64;
 /// The maximum number of entries in `tmpfs`.
 const TMPFS_MOUNTS: usize = 16;
+/// The maximum number of entries in `disposable`.
+const DISPOSABLE_PATHS: usize = 64;
 /// The smallest tmpfs: one page. To the kernel, zero means no limit.
 const TMPFS_MIN: ByteSize = ByteSize::from_bytes(4 << 10);
 /// Bytes of a directory's path.
@@ -40,7 +42,7 @@ impl Manifest {
 }
 
 impl Process {
-    /// Checks `user`, `working_dir`, `hostname`, `extra_hosts` and `tmpfs`.
+    /// Checks `user`, `working_dir`, `hostname`, `extra_hosts`, `tmpfs` and `disposable`.
     pub(super) fn check_runtime(&self, path: &str, errors: &mut Errors) {
         if let Some(problem) = self.user.as_deref().and_then(Volume::owner_problem) {
             errors.add(format!("{path}.user"), problem);
@@ -73,11 +75,21 @@ impl Process {
                 errors.add(format!("{path}.tmpfs"), format!("{dir:?}: {problem}"));
             }
         }
+
+        if self.disposable.len() > DISPOSABLE_PATHS {
+            errors.add(format!("{path}.disposable"), format!("expected at most {DISPOSABLE_PATHS} entries"));
+        }
+        for entry in self.disposable.iter().filter(|entry| *entry != "/" && !is_clean_path(entry)) {
+            errors.add(
+                format!("{path}.disposable"),
+                format!("{entry:?}: expected an absolute path without ., .., // or a trailing /, as in \"/app/thumbs\""),
+            );
+        }
     }
 }
 
 fn tmpfs_problem(dir: &str, size: ByteSize) -> Option<String> {
-    if !is_directory(dir) || dir[1..].split('/').any(|part| matches!(part, "" | "." | "..")) {
+    if !is_clean_path(dir) {
         return Some("expected an absolute path without ., .., // or a trailing /, as in \"/tmp\"".into());
     }
     if dir == "/dev/shm" {
@@ -91,6 +103,10 @@ fn tmpfs_problem(dir: &str, size: ByteSize) -> Option<String> {
         return Some(format!("expected a size from {TMPFS_MIN} to {}", limits::MEMORY_MAX));
     }
     None
+}
+
+fn is_clean_path(path: &str) -> bool {
+    is_directory(path) && path[1..].split('/').all(|part| !matches!(part, "" | "." | ".."))
 }
 
 fn is_directory(path: &str) -> bool {

@@ -244,7 +244,7 @@ async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> 
     notes.extend(plan.build_secret_warnings(&build_secrets));
     notes.extend(plan.warnings);
     request.take_ports = plan.ports_in_use;
-    request.allow_ephemeral = plan.uncovered.into_iter().map(|uncovered| uncovered.path).collect();
+    request.allow_ephemeral = plan.uncovered.into_iter().filter(|it| it.has_data).map(|it| it.path).collect();
     request.start_empty = plan.empty_starts.into_iter().map(|empty| empty.name).collect();
     request.reopen = plan.reopened_routes.into_iter().map(|reopened| reopened.route).collect();
     request.digest = Some(plan.image.digest);

@@ -18,7 +18,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use holdfast_api::{
     Code,
-    volume_copy::{self, CopyAsk, CopyQuery, CopySource, Direction, Frame, VOLUME_COPY_STALL},
+    volume_copy::{self, CopyAsk, CopyOf, CopyQuery, CopySource, Direction, Frame, VOLUME_COPY_STALL},
 };
 use holdfast_domain::State;
 use holdfast_server_cluster::Forwarded;
@@ -34,10 +34,10 @@ use tokio::{
 };
 
 /// A copy that a client has asked for.
-struct Copy {
-    node: NodeId,
-    node_name: String,
-    ask: CopyAsk,
+pub(crate) struct Copy {
+    pub(crate) node: NodeId,
+    pub(crate) node_name: String,
+    pub(crate) ask: CopyAsk,
 }
 
 /// `POST …/volumes/{volume}/copy-out`
@@ -49,13 +49,7 @@ pub(crate) async fn out(
     Query(query): Query<CopyQuery>,
     parts: Parts,
 ) -> Result<Response> {
-    let copy = Copy::new(&http, &caller, &path, query, Direction::Out)?;
-    if let Some(Forwarded { by }) = parts.extensions.get().copied() {
-        return copy.forward_to_agent(&http, by, &parts);
-    }
-    let permit = http.streams.take(&http.core.state(), &caller)?;
-    let pieces = copy.request_from_agent(&http, parts).await?;
-    Ok(respond(RelayedPieces { http, caller, stopping, pieces, _permit: permit }))
+    Copy::new(&http, &caller, &path, query, Direction::Out)?.relay_out(http, caller, stopping, parts).await
 }
 
 /// `POST …/volumes/{volume}/copy-in`: streams the request's files into a volume, and answers once they are durable.
@@ -166,7 +160,7 @@ impl Copy {
         let CopyQuery { path, keep_owners, .. } = query;
         let ask = CopyAsk {
             ask: http.log_relay.number(),
-            volume,
+            of: CopyOf::Volume(volume),
             direction,
             path,
             keep_owners,
@@ -174,6 +168,22 @@ impl Copy {
             server: None,
         };
         Ok(Self { node: record.node, node_name, ask })
+    }
+
+    /// Answers a client with the frames of the agent.
+    pub(crate) async fn relay_out(
+        self,
+        http: Http,
+        caller: Caller,
+        stopping: Stopping,
+        parts: Parts,
+    ) -> Result<Response> {
+        if let Some(Forwarded { by }) = parts.extensions.get().copied() {
+            return self.forward_to_agent(&http, by, &parts);
+        }
+        let permit = http.streams.take(&http.core.state(), &caller)?;
+        let pieces = self.request_from_agent(&http, parts).await?;
+        Ok(respond(RelayedPieces { http, caller, stopping, pieces, _permit: permit }))
     }
 
     /// Sends the ask to the agent, and waits until it begins to answer.

@@ -2,6 +2,7 @@
 //!
 //! Usage and room come from leases, which only the leader has. So it answers these reads too.
 
+pub(crate) mod adoption;
 pub(crate) mod agent_api;
 pub mod backup_store;
 pub(crate) mod copy;
@@ -240,13 +241,24 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
     deploy_command::derived_command(&write.http, env.org, request, release.images.clone()).await
 }
 
-/// `POST …/volumes/{volume}/detach`: deploys the current manifest without the volume and the folders that fill it.
+/// `POST …/volumes/{volume}/detach`: deploys the current manifest without the volume and the folders that fill it,
+/// or undoes its adoption.
 pub(crate) async fn detach(write: Write, volume: VolumeName) -> Result<Command> {
     let state = &write.state;
     let VolumeName { env, name, replica, id } = volume;
     check_holds_name(state, id, replica)?;
 
     let release = current_release(state, &env)?;
+    let is_declared = release.declared().volumes.iter().any(|declared| declared.name == name);
+    if !is_declared && env.record.data.of_volume(&name).is_some() {
+        let ports = crate::routes::ports::now(&write.http);
+        return Ok(Command::Data(holdfast_domain::adopted_data::DataCommand::Undo {
+            env: env.id,
+            volume: name,
+            ports,
+        }));
+    }
+
     let manifest = without_volume(release.declared(), &name);
     if manifest == *release.declared() && state.volumes.named(env.id, &name, replica).is_none() {
         return Err(no_volume(&env, &write.path));

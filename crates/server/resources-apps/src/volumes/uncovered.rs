@@ -3,7 +3,7 @@
 
 use crate::{deploy_command::existing_env_id, manifest_diff};
 use holdfast_api::{ApplyRequest, Code, UncoveredPath, shell::quoted};
-use holdfast_domain::State;
+use holdfast_domain::{Feature, State, state::Release};
 use holdfast_server_http::{Result, refused};
 use holdfast_types::{
     EnvId, Name, OrgId,
@@ -16,8 +16,9 @@ use std::path::Path;
 ///
 /// Paths that the request allows to be ephemeral are left out.
 pub(crate) fn paths(state: &State, org: OrgId, request: &ApplyRequest, images: &Pins) -> Vec<UncoveredPath> {
-    let manifest = &request.manifest;
     let env = existing_env_id(state, org, request);
+    let manifest = &state.with_adopted(env, request.manifest.clone());
+    let replicas = state.replicas(env.map(|env| &*state.envs[&env]), manifest);
     let current = env.and_then(|env| manifest_diff::target(state, state.envs.get(&env)?));
     let renamed_state = match env {
         Some(env) => state.with_renames(env, manifest),
@@ -33,8 +34,18 @@ pub(crate) fn paths(state: &State, org: OrgId, request: &ApplyRequest, images: &
         };
         let has_data = env.is_some_and(|env| writes_existing_volume(&renamed_state, env, manifest, process));
 
+        // A `VOLUME` gets a volume of its own. That is no help if the data that belongs there is in another one.
+        let is_single = replicas.get(process).is_none_or(|count| *count <= 1);
+        let has_moved =
+            has_data && current.is_some_and(|release| has_dropped_volume(release, images, process));
+        let mut covered = Vec::new();
+        if state.supports(Feature::V1_2) && is_single && !has_moved {
+            covered = manifest.image_volume_paths(images, process);
+        }
+
         for path in paths_outside_volumes(manifest, images, process) {
-            if !accepted.contains(&path) && !request.allow_ephemeral.contains(path) {
+            let is_covered = covered.contains(&path.trim_end_matches('/'));
+            if !is_covered && !accepted.contains(&path) && !request.allow_ephemeral.contains(path) {
                 let process = process.clone();
                 uncovered.push(UncoveredPath { process, path: path.to_owned(), moved_to: None, has_data });
             }
@@ -53,6 +64,16 @@ pub(crate) fn paths(state: &State, org: OrgId, request: &ApplyRequest, images: &
         }
     }
     uncovered
+}
+
+/// Whether the next image of a process no longer declares a `VOLUME` at which the process has a volume now.
+fn has_dropped_volume(current: &Release, images: &Pins, process: &Name) -> bool {
+    if !current.manifest.processes.contains_key(process) {
+        return false;
+    }
+    let next = &images.get(Some(process)).defaults.volumes;
+    let mut dropped = current.images.get(Some(process)).defaults.volumes.difference(next);
+    dropped.any(|path| current.manifest.mounts_of(process).any(|(_, mount)| Volume::overlap(mount, path)))
 }
 
 fn writes_existing_volume(state: &State, env: EnvId, manifest: &Manifest, process: &Name) -> bool {

@@ -3,7 +3,8 @@
 use super::to_api::{name_or_id, node_name};
 use crate::manifest_diff;
 use holdfast_domain::{
-    Actor, DeployKind, Feature, State, plan::Observed, state::Release, volumes::VolumeNames,
+    Actor, DeployKind, Feature, State, adopted_data::EnvData, plan::Observed, state::Release,
+    volumes::VolumeNames,
 };
 use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_services::actor_names::name_of;
@@ -16,16 +17,17 @@ use holdfast_types::{
 };
 use std::collections::BTreeMap;
 
-/// Warnings before a manifest is applied. `id` is the environment, if it exists.
+/// Warnings before a manifest is applied. `id` is the environment, if it exists. `adoptions` are those of this apply.
 pub(crate) fn of_apply(
     state: &State,
     observed: &Observed,
     id: Option<EnvId>,
     manifest: &Manifest,
     images: &Pins,
+    adoptions: &EnvData,
 ) -> Vec<String> {
     let Some(env) = id else {
-        return warnings_after_renames(state, observed, None, manifest, images, DeployKind::Apply);
+        return warnings_after_renames(state, observed, None, manifest, images, DeployKind::Apply, adoptions);
     };
 
     let mut warnings = renames(state, env, manifest, &state.volume_names_for(env, manifest));
@@ -36,6 +38,7 @@ pub(crate) fn of_apply(
         manifest,
         images,
         DeployKind::Apply,
+        adoptions,
     ));
     warnings
 }
@@ -53,6 +56,7 @@ pub(crate) fn of_rollback(state: &State, observed: &Observed, id: ReleaseId) -> 
         manifest,
         images,
         DeployKind::Rollback,
+        &EnvData::default(),
     ));
     warnings
 }
@@ -67,6 +71,7 @@ fn warnings_after_renames(
     manifest: &Manifest,
     images: &Pins,
     kind: DeployKind,
+    adoptions: &EnvData,
 ) -> Vec<String> {
     let env = env_id.and_then(|id| state.envs.get(&id)).map(AsRef::as_ref);
     let current = env.and_then(|env| manifest_diff::target(state, env));
@@ -84,7 +89,7 @@ fn warnings_after_renames(
         let wanted = volume.count(&replicas);
         let existing_sizes = existing_sizes(state, env_id, name, wanted);
         let new_count = wanted as usize - existing_sizes.len();
-        if new_count > 0 {
+        if new_count > 0 && adoptions.of_volume(name).is_none() {
             creates_volumes = true;
             warnings.extend(creation_warning(manifest, current, volume, wanted, new_count));
         }

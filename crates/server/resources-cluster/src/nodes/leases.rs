@@ -173,6 +173,8 @@ fn lasting_answer(http: &Http, state: &State, node: NodeId, lease: &Lease) -> Le
         instance_sources: None,
         instance_sources_digest: None,
         wants_answers: lease.role == NodeRole::Edge && state.supports(Feature::V1_1),
+        wants_data: lease.role == NodeRole::Agent && state.supports(Feature::V1_2),
+        purged: lease.layers.iter().map(|layer| layer.env).filter(|env| state.is_purged(*env)).collect(),
     };
 
     if lease.role == NodeRole::Edge {

@@ -63,6 +63,6 @@ fn shorten(transition: &mut Transition) {
             }
         }
         Change::Preparing | Change::Booting | Change::Ready | Change::Stopped | Change::Collected => {}
-        Change::Restarting | Change::Finished => {}
+        Change::Restarting | Change::Finished | Change::Wrote(_) => {}
     }
 }

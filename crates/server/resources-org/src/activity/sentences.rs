@@ -5,6 +5,7 @@ use crate::{events, resource_names::Catalog};
 use holdfast_api::{ActivityRow, ResourceRef, config_display::Side};
 use holdfast_domain::{
     DeployKind, Envelope, Event, NodeHealth, StopEvent, Verdict,
+    adopted_data::DataChange,
     config::ConfigEvent,
     incidents::{IncidentChange, IncidentEvent},
     maintenance::MaintenanceEvent,
@@ -194,6 +195,17 @@ fn stop_sentence(event: &StopEvent) -> String {
 /// `name` is the name of the event's subject, and `next` is the following event in the log.
 fn sentence_from_fields(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String> {
     let sentence = match event {
+        Event::Data(event) => match &event.change {
+            DataChange::Adopted(adopted) => {
+                format!("gave {} of {} the volume {}", adopted.data, adopted.process, adopted.volume.name)
+            }
+            DataChange::Undone(volume) => format!("detached the adopted volume {volume}"),
+            DataChange::Disposable(paths) => {
+                format!("accepted the loss of {}", Vec::from_iter(paths.iter().cloned()).join(", "))
+            }
+            DataChange::LeftBehind(volume) => format!("left volume {volume} behind on its lost node"),
+            DataChange::Returned(volume) => format!("mounted volume {volume} again"),
+        },
         Event::Maintenance(MaintenanceEvent::Started { .. }) => "turned maintenance on".to_owned(),
         Event::Maintenance(MaintenanceEvent::Ended { .. }) => "turned maintenance off".to_owned(),
         Event::DeployStarted { only: Some(process), .. } => format!("restarted {process} of {name}"),

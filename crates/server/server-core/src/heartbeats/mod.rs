@@ -22,7 +22,9 @@ use holdfast_domain::{
 };
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, EventId, Generation, HostName, InstanceId, InstanceNote, InstanceUsage,
-    NodeId, NoteKind, PortRange, Timestamp, VolumeId, answers, limits,
+    NodeId, NoteKind, PortRange, Timestamp, VolumeId, answers,
+    layer::{DATA_PATHS_MAX, KEPT_LAYERS_MAX},
+    limits,
     memory_caps::is_near,
     microvm::Support,
     network::IpPrefix,
@@ -507,6 +509,7 @@ impl Heartbeats {
             ports: Arc::new(limit_ports(&lease.ports)),
             instance_sources: confirmed_sources,
             volumes: volumes.map(Arc::new),
+            layers: Arc::new(lease.layers.iter().take(KEPT_LAYERS_MAX).cloned().collect()),
             microvms: lease.microvms.as_ref().map(limit_support).map(Arc::new),
             builds: lease.builds,
             no_user_namespaces: lease.no_user_namespaces.as_ref().map(limit_no_user_namespaces),
@@ -721,7 +724,9 @@ fn limit_note(note: &InstanceNote) -> InstanceNote {
         NoteKind::WrongProtocol { host } => NoteKind::WrongProtocol { host: limit_text(host) },
         other => other.clone(),
     };
-    InstanceNote { kind, text: limit_text(&note.text), wrong_port: note.wrong_port }
+    let data =
+        note.data.iter().filter(|data| data.is_valid_finding()).take(DATA_PATHS_MAX).cloned().collect();
+    InstanceNote { kind, text: limit_text(&note.text), wrong_port: note.wrong_port, data }
 }
 
 /// Limits the text of a node that cannot run microVMs: it becomes part of the failures of deploys.

@@ -26,7 +26,8 @@ use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note, RecordEr
 use serde_json::json;
 
 /// Operations without an event in the log: the journal has a line if they are executed, too.
-const UNLOGGED: [&str; 8] = [
+const UNLOGGED: [&str; 9] = [
+    at::LAYER_COPY_OUT.path(),
     at::VOLUME_COPY_OUT.path(),
     at::VOLUME_COPY_IN.path(),
     at::VIEW_REBUILD.path(),

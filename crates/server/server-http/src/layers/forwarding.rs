@@ -562,7 +562,8 @@ mod tests {
                 at::LOGIN_CODE_RECORD.path(),
                 at::LOGOUT.path(),
             ];
-            let is_copy = [at::VOLUME_COPY_IN.path(), at::VOLUME_COPY_OUT.path()].contains(&operation.path);
+            let is_copy = [at::VOLUME_COPY_IN.path(), at::VOLUME_COPY_OUT.path(), at::LAYER_COPY_OUT.path()]
+                .contains(&operation.path);
             let is_push =
                 operation.path.starts_with("/v2/") || operation.path.starts_with("/v1/node/builds/{run}/");
             let is_local = others.contains(&operation.path) || about_members || is_copy || is_push;

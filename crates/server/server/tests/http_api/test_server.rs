@@ -649,6 +649,7 @@ pub fn lease(role: NodeRole, generation: Generation) -> Lease {
         volumes: None,
         microvms: None,
         no_user_namespaces: None,
+        layers: Vec::new(),
         builds: None,
         instance_sources_digest: None,
         answers: None,

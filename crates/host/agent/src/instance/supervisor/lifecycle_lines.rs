@@ -64,7 +64,8 @@ impl Supervisor {
             | Change::Collected
             | Change::Ended(_)
             | Change::Restarting
-            | Change::Finished => {}
+            | Change::Finished
+            | Change::Wrote(_) => {}
         }
     }
 }

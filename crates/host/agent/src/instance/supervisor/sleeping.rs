@@ -126,7 +126,7 @@ impl Supervisor {
                     }
                 }
             }
-            self.shared.runtime.keep_scratch(self.id).await;
+            self.shared.mark_asleep(self.id);
             self.set_mark(Mark::Stopping);
         }
         self.stop_for_sleep(run).await;
@@ -134,12 +134,12 @@ impl Supervisor {
     }
 
     async fn stop_for_sleep(&self, run: Option<Run>) {
-        if run.is_some() {
-            self.stop(run).await;
-            // A program may write its first file when it stops, as Redis does.
-            self.shared.runtime.keep_scratch(self.id).await;
-        }
+        let has_run = run.is_some();
+        self.stop(run).await;
         self.shared.discard(self.id).await;
+        if has_run {
+            self.shared.shed_unused_layer(self.id).await;
+        }
     }
 
     /// Stops the program, or kills it when its memory is overdue. Returns a message for users if it did not stop cleanly.

@@ -7,19 +7,24 @@ use crate::runtime::{
     CONFIG_DIR, NetworkSettings, StartError,
     bind_mounts::{self, Bind},
     files,
+    layer::{self, Sources},
     user::Identity,
 };
-use holdfast_agent_host::paths::InstancePaths;
+use holdfast_agent_host::{
+    cleanup::remove_tree,
+    paths::{InstancePaths, Lifetime},
+};
+use holdfast_agent_images::UnpackedImage;
 use holdfast_guest::{
     protocol::{self, App, Mount, Network, Volume},
-    shared::{archive, programs::INIT},
+    shared::{archive, layer::Keep, programs::INIT},
     shim,
 };
 use holdfast_types::{limits, microvm, plan::InstanceSpec};
 use holdfast_volume_pool::GUEST_OWNER;
 use serde_json::{Value, json};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File, Permissions},
     io,
     os::unix::fs::{MetadataExt, PermissionsExt, chown},
@@ -29,8 +34,8 @@ use std::{
 };
 
 /// QEMU's `microvm` has 24 devices, but with KVM the 15th would take the interrupt of one of the board's own. Two disks,
-/// two interfaces and the balloon are not volumes.
-const _: () = assert!(limits::PROCESS_VOLUMES + 5 <= 14);
+/// the layer of an earlier instance, two interfaces and the balloon are not volumes.
+const _: () = assert!(limits::PROCESS_VOLUMES + 6 <= 14);
 
 /// More processors would need another interrupt controller.
 const CPUS_MAX: usize = 255;
@@ -52,7 +57,9 @@ pub(super) struct Machine {
     pub(super) hypervisor: Arc<Hypervisor>,
     pub(super) paths: InstancePaths,
     pub(super) spec: Arc<InstanceSpec>,
-    pub(super) root_disk: PathBuf,
+    pub(super) image: Arc<UnpackedImage>,
+    pub(super) keep: Option<Keep>,
+    pub(super) sources: Sources,
     pub(super) volumes: Vec<Bind>,
     pub(super) config: Option<PathBuf>,
     pub(super) network: Option<NetworkSettings>,
@@ -130,7 +137,21 @@ impl Machine {
         let path = bind.mount.path.clone();
         let has_folder = self.spec.folders.iter().any(|folder| folder.path == path);
         let seed = has_folder.then(|| Path::new(protocol::FILES).join(path.trim_start_matches('/')));
-        Ok(Volume { id: bind.mount.volume.to_string(), path, owners, seed })
+
+        let adopted = layer::adopted(&bind.mount, &self.spec, &self.image);
+        let own_sources = self.sources.get(&bind.mount.volume).map(Vec::as_slice).unwrap_or_default();
+        let layers = self
+            .layer_disks()
+            .filter(|(_, image)| own_sources.contains(image))
+            .map(|(name, _)| name)
+            .collect();
+        Ok(Volume { id: bind.mount.volume.to_string(), path, owners, seed, adopted, layers })
+    }
+
+    /// The names and the images of the disks with the layers of earlier instances.
+    fn layer_disks(&self) -> impl Iterator<Item = (String, &PathBuf)> {
+        let images: BTreeSet<&PathBuf> = self.sources.values().flatten().collect();
+        images.into_iter().enumerate().map(|(index, image)| (format!("layer{index}"), image))
     }
 
     /// Converts a container's `config.json` into the description from which the guest starts the app.
@@ -144,6 +165,7 @@ impl Machine {
             memory: self.spec.memory.bytes(),
             pids: self.spec.pids_limit.unwrap_or(limits::INSTANCE_PIDS),
             volumes,
+            keep: self.keep,
             network: self.network.map(|settings| Network {
                 ipv6: self.spec.address,
                 ipv4: settings.ipv4,
@@ -198,14 +220,12 @@ impl Machine {
         })
     }
 
-    /// Writes the files from which the shim starts the microVM, and creates the guest's scratch disk. The files may hold
-    /// secrets, so they go into a tmpfs.
+    /// Writes the files from which the shim starts the microVM. They may hold secrets, so they go into a tmpfs.
     fn write(&self, app: App) -> io::Result<()> {
         let tmpfs_dir = &self.paths.secrets;
         let files = files::source(&self.paths, "");
         let dir = tmpfs_dir.join(SHIM_DIR);
-        let scratch = self.paths.disk.join("guest");
-        for path in [&dir, &scratch, &files] {
+        for path in [&dir, &files] {
             fs::create_dir_all(path)?;
         }
         if let Some(network) = app.network {
@@ -234,16 +254,34 @@ impl Machine {
         };
         fs::write(dir.join(shim::MACHINE), serde_json::to_vec(&machine)?)?;
 
-        let image = scratch.join(Path::new(shim::SCRATCH).file_name().unwrap_or_default());
-        holdfast_volume_pool::Scratch::create_inner(&image).map_err(|error| match error {
+        for path in [dir.join(shim::MACHINE), dir.join(shim::FILES), dir] {
+            chown(path, Some(GUEST_OWNER), None)?;
+        }
+        self.create_scratch_disk()
+    }
+
+    /// Creates the guest's scratch disk, unless an earlier run has. QEMU has owned its directory since, so nothing in it is
+    /// touched then.
+    fn create_scratch_disk(&self) -> io::Result<()> {
+        let mark = self.paths.disk.join(layer::GUEST_MARK);
+        if mark.exists() {
+            return Ok(());
+        }
+
+        let image = self.paths.disk.join(layer::GUEST_IMAGE);
+        let dir = image.parent().expect("it is in a directory");
+        remove_tree(dir)?;
+        fs::create_dir(dir)?;
+        let lifetime = if self.keep.is_some() { Lifetime::Instance } else { Lifetime::OneRun };
+        holdfast_volume_pool::Scratch::create_inner(&image, lifetime).map_err(|error| match error {
             holdfast_volume_pool::Error::Io { error, .. } => error,
             other => io::Error::other(other),
         })?;
+        chown(&image, Some(GUEST_OWNER), None)?;
+        chown(dir, Some(GUEST_OWNER), None)?;
 
-        for path in [dir.join(shim::MACHINE), dir.join(shim::FILES), dir, image, scratch] {
-            chown(path, Some(GUEST_OWNER), None)?;
-        }
-        Ok(())
+        // The journal commits the mark together with the image or later, and before any file that the app has synced.
+        fs::write(mark, "")
     }
 
     /// Builds the command line of QEMU.
@@ -307,13 +345,19 @@ impl Machine {
             Disk {
                 name: "scratch".to_owned(),
                 file: shim::SCRATCH.to_owned(),
-                options: "cache.direct=on,cache.no-flush=on,discard=unmap",
+                options: match self.keep {
+                    Some(_) => "cache=none,discard=unmap",
+                    None => "cache.direct=on,cache.no-flush=on,discard=unmap",
+                },
             },
         ];
         for (index, bind) in self.volumes.iter().enumerate() {
             // The journal of a read-only image is replayed into a file beside the scratch disk.
             let options = if is_read_only(bind) { "snapshot=on" } else { "cache=none" };
             disks.push(Disk { name: format!("volume{index}"), file: disk(index), options });
+        }
+        for (name, _) in self.layer_disks() {
+            disks.push(Disk { file: format!("/disks/{name}"), name, options: "snapshot=on" });
         }
         disks
     }
@@ -380,7 +424,7 @@ impl Machine {
             bind_mount(&self.hypervisor.config.dir, "/boot", "ro"),
             bind_mount(&self.paths.secrets.join(SHIM_DIR), shim::DIR, "rw"),
             bind_mount(&self.paths.disk.join("guest"), "/var/tmp", "rw"),
-            bind_mount(&self.root_disk, "/disks/root", "ro"),
+            bind_mount(&self.image.disk, "/disks/root", "ro"),
         ]);
         if let Some(dir) = &self.config {
             mounts.push(bind_mount(dir, shim::CONFIG, "ro"));
@@ -389,6 +433,9 @@ impl Machine {
             let access = if is_read_only(volume) { "ro" } else { "rw" };
             mounts.push(bind_mount(&volume.source, &disk(index), access));
         }
+        mounts.extend(
+            self.layer_disks().map(|(name, image)| bind_mount(image, &format!("/disks/{name}"), "ro")),
+        );
         mounts
     }
 }

@@ -15,7 +15,7 @@ pub use support::MicroVmConfig;
 use super::{
     Containers, Created, Exec, Execution, Exit, Frozen, InstanceAddresses, Namespace, Parts, Ports, Runtime,
     Runtimes, StartError, Transport, Usage, admission::Reserve, container::Stop, exit_reason,
-    one_off::OneOffs, scratch,
+    one_off::OneOffs,
 };
 use async_trait::async_trait;
 use holdfast_agent_host::{
@@ -29,6 +29,7 @@ use holdfast_agent_images::{ImageStore, UnpackedImage};
 use holdfast_api::exec::Size;
 use holdfast_guest::{
     protocol::{self, Cause, Failure, Request, Space, Status},
+    shared::layer::Finding,
     shim,
 };
 use holdfast_types::{
@@ -211,7 +212,9 @@ impl Runtime for MicroVms {
             hypervisor: Arc::clone(&self.hypervisor),
             paths: self.containers.paths.instance(id),
             spec: Arc::clone(&parts.spec),
-            root_disk: parts.image.disk.clone(),
+            image: Arc::clone(&parts.image),
+            keep: parts.keep,
+            sources: parts.sources.clone(),
             volumes: parts.volumes.clone(),
             config: parts.config.clone(),
             network: parts.network,
@@ -319,9 +322,30 @@ impl Runtime for MicroVms {
         self.containers.remove(id).await
     }
 
-    async fn keep_scratch(&self, id: InstanceId) {
-        if self.containers.started_with(id).is_some_and(|run| run.spec.microvm.is_none()) {
-            self.containers.keep_scratch(id).await;
+    async fn remove_layer(&self, id: InstanceId) -> Result<(), ToolError> {
+        self.containers.remove_layer(id).await
+    }
+
+    fn mark_ready(&self, id: InstanceId) {
+        let Some(status) = self.status(id) else { return self.containers.mark_ready(id) };
+        let link = self.link(id, &status);
+        tokio::spawn(async move {
+            let told = async { timeout(SHIM_MARGIN, channel::open(&link?.1, &Request::Ready)).await? };
+            if let Err(error) = told.await {
+                tracing::debug!(instance = %id, %error, "cannot tell the guest that its app is ready");
+            }
+        });
+    }
+
+    fn find_data(
+        &self,
+        id: InstanceId,
+        spec: &InstanceSpec,
+        image: Option<&UnpackedImage>,
+    ) -> Option<Vec<Finding>> {
+        match spec.microvm {
+            Some(_) => self.status(id)?.sample.data,
+            None => self.containers.find_data(id, spec, image),
         }
     }
 
@@ -436,13 +460,8 @@ impl Runtime for MicroVms {
         notes
     }
 
-    fn lost_at_restart(&self, id: InstanceId) -> Option<String> {
-        let Some(status) = self.status(id) else { return self.containers.lost_at_restart(id) };
-        scratch::lost_at_restart(status.sample.written)
-    }
-
-    fn balance(&self) {
-        self.containers.balance();
+    fn balance(&self) -> Vec<InstanceId> {
+        self.containers.balance()
     }
 
     fn clean_up(&self) {

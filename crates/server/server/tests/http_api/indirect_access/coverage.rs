@@ -13,7 +13,10 @@ macro_rules! declared {
 /// Each group has its reason above it.
 static LEFT_OUT: &[Declared] = declared! {
     // It needs a session with a real agent. `exec.rs` and `volumes/images.rs` test its check.
-    EXEC, VOLUME_COPY_IN, VOLUME_COPY_OUT,
+    EXEC, VOLUME_COPY_IN, VOLUME_COPY_OUT, LAYER_COPY_OUT,
+
+    // It gives a process only the files that its own instances have written.
+    ADOPT,
 
     // It only stops or removes something, or changes a size within the quota that `quotas.rs` tests.
     APP_DELETE, PURGE, MEMORY_FIT, SCHEDULE_PAUSE, SCHEDULE_RESUME, RUN_STOP, RUN_CONFIRM, VOLUME_GROW,
@@ -62,7 +65,7 @@ static LEFT_OUT: &[Declared] = declared! {
 };
 
 /// The only ones of those that may run code or read data in an environment.
-static EXPOSING: &[Declared] = declared! { EXEC, VOLUME_COPY_IN, VOLUME_COPY_OUT, };
+static EXPOSING: &[Declared] = declared! { EXEC, VOLUME_COPY_IN, VOLUME_COPY_OUT, LAYER_COPY_OUT, };
 
 fn times_in<'a>(list: impl IntoIterator<Item = &'a Declared>, operation: &Declared) -> usize {
     list.into_iter().filter(|other| (other.method, other.path) == (operation.method, operation.path)).count()

@@ -1,0 +1,1 @@
+//! Tests of layers on a real file system.
