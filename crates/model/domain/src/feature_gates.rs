@@ -172,7 +172,9 @@ impl Event {
             Self::Volume(event) if event.is_of_point() => true,
             Self::Data(_) | Self::InstanceChanged { change: Change::Wrote(_), .. } => true,
             Self::ReleaseCreated { manifest, .. } => {
-                manifest.volumes.iter().any(manifest::Volume::is_new_in_1_2) || manifest.has_pull_policies() || manifest.workloads().any(|(_, workload)| !workload.disposable.is_empty())
+                manifest.volumes.iter().any(manifest::Volume::is_new_in_1_2)
+                    || manifest.has_pull_policies()
+                    || manifest.workloads().any(|(_, workload)| !workload.disposable.is_empty())
             }
             _ => false,
         }

@@ -515,6 +515,7 @@ impl State {
             instead = format!("first run holdfast nodes activate {}. Then {instead}", self.node_name(node));
         }
         remaining(what.clone(), blocking.into_iter(), instead)?;
+        self.check_no_lasting_snapshots(node)?;
 
         let mut deleted = Vec::new();
         for (id, volume) in self.volumes.on_node(node) {

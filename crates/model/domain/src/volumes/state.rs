@@ -9,7 +9,8 @@ use super::{
 use crate::{
     alert_kinds::{Alert, RaisedAlert},
     confirmation::Confirmation,
-    event::{Actor, Envelope, Event, Subject},
+    event::{Actor, DeployKind, Envelope, Event, Subject},
+    feature_gates::Feature,
     nodes::NodeHealth,
     sealed::Sealed,
     state::{InstanceState, State},
@@ -412,6 +413,9 @@ impl State {
             let store =
                 StoreRecord { url: url.clone(), sealed: sealed.clone(), by: envelope.actor, at: envelope.at };
             self.volumes.stores.insert(*org, store);
+            if self.supports(Feature::V1_2) {
+                self.schedule_default_backups(envelope);
+            }
         }
 
         // The remaining steps apply only to events about one volume.
@@ -643,6 +647,7 @@ impl State {
         self.volumes.all.insert(id, Arc::new(volume));
         self.volumes.by_env.insert((env, id));
         self.volumes.by_node.insert((node, id));
+        self.inherit_backup_policy(id);
         self.forget_spent_volumes();
     }
 
@@ -751,9 +756,12 @@ impl State {
 
         match &envelope.event {
             Event::DeploySucceeded { deploy } => {
-                if let Some(env) = self.deploys.get(deploy).map(|deploy| deploy.env) {
-                    self.adopt_serving_policies(envelope, env);
+                if let Some((env, kind)) = self.deploys.get(deploy).map(|deploy| (deploy.env, deploy.kind)) {
+                    self.adopt_serving_policies(envelope, env, kind);
                 }
+            }
+            Event::FormatRaised { .. } if self.supports(Feature::V1_2) => {
+                self.schedule_default_backups(envelope)
             }
             Event::EnvironmentDeleted { env, .. } => {
                 for id in ids(self.volumes.of_env(*env)) {
@@ -827,12 +835,12 @@ impl State {
 
     /// Policies follow the release that serves: a deploy that fails prunes no backup. A volume that it does not declare
     /// keeps what it had.
-    fn adopt_serving_policies(&mut self, envelope: &Envelope, env: EnvId) {
+    fn adopt_serving_policies(&mut self, envelope: &Envelope, env: EnvId, kind: DeployKind) {
         for id in ids(self.volumes.of_env(env).filter(|(_, volume)| volume.desired == DesiredVolume::Active))
         {
             let declared = self.volumes.get(id).and_then(|volume| self.declared_volume(env, &volume.name));
             let Some(mut declared) = declared.cloned() else { continue };
-            declared.backup = declared.backup.or_else(|| self.default_backup(env, &declared.name));
+            declared.backup = self.backup_policy_after(&self.volumes.all[&id], &declared, kind);
             let Some(volume) = self.volumes.edit(id) else { continue };
 
             let has_changed = volume.snapshot != declared.snapshot
