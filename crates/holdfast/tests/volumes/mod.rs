@@ -4,11 +4,13 @@
 
 pub mod volume_cluster;
 
+mod adopted_data;
 mod copy;
 mod crash_consistency;
 mod damage;
 mod foreign_backups;
 mod full_disk;
+mod histories;
 mod host_loss;
 mod move_faults;
 mod moves;

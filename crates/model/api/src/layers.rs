@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// The writable layer of an instance that has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct LayerRow {
+pub struct KeptLayerRow {
     /// The instance that has written it.
     pub instance: InstanceId,
     /// The process of that instance.
@@ -24,7 +24,7 @@ pub struct LayerRow {
     pub kept_until: Timestamp,
 }
 
-impl Listed for LayerRow {
+impl Listed for KeptLayerRow {
     const EMPTY: &'static str = "no layer of an earlier instance is kept";
     const COLUMNS: &'static [Column<Self>] = &[
         ("Instance", |row, _| Cell::id(&row.instance.to_string())),

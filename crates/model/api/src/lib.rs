@@ -152,7 +152,7 @@ pub use incidents::{
     IncidentDetail, IncidentRow, IncidentState, IncidentsQuery, SilenceRequest, incident_figures,
 };
 pub use instances::{ImagePull, InstanceRow, InstanceState, NodeInstances, PlacedInstance, percent};
-pub use layers::{AdoptRequest, LayerRow};
+pub use layers::{AdoptRequest, KeptLayerRow};
 pub use log_filter::{LogFilter, LogFilterTooLarge, visible_text};
 pub use log_merge::{MergedLines, OpenLog, merge_logs};
 pub use logs::{

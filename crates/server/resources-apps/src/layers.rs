@@ -3,7 +3,7 @@
 use crate::volumes::copy::Copy;
 use axum::{extract, http::request::Parts, response::Response};
 use holdfast_api::{
-    LayerRow, Page,
+    KeptLayerRow, Page,
     volume_copy::{CopyAsk, CopyOf, Direction, LayerQuery, LayerRead},
 };
 use holdfast_domain::{Feature, State};
@@ -14,13 +14,13 @@ use holdfast_server_http::{
 use holdfast_types::{EnvId, InstanceId, NodeId, layer::LAYER_KEPT};
 
 /// `GET …/layers`
-pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<LayerRow>> {
+pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<KeptLayerRow>> {
     let observed = read.http.core.heartbeats().snapshot();
     let mut rows = Vec::new();
     for (id, status) in &observed.nodes {
         let (Some(node), Some(agent)) = (read.state.nodes.get(id), &status.agent) else { continue };
         for layer in agent.layers.iter().filter(|layer| layer.env == env.id) {
-            let row = LayerRow {
+            let row = KeptLayerRow {
                 instance: layer.instance,
                 process: layer.process.clone(),
                 release: layer.release,

@@ -221,7 +221,7 @@ operations! {
     /// Give the data that instances have written outside of volumes a volume, and restart them
     ADOPT: Write<crate::AdoptRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/adopt", Deploy) => Nothing;
     /// List the writable layers that are kept of instances that have ended
-    LAYERS: List<crate::LayerRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/layers", Exec).by_leader_first() => Nothing;
+    LAYERS: List<crate::KeptLayerRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/layers", Exec).by_leader_first() => Nothing;
     /// Copy or list files of the writable layer of an instance
     LAYER_COPY_OUT: Text =
         text("/v1/orgs/{org}/apps/{app}/envs/{env}/layers/{id}/copy-out", May(Exec), crate::volume_copy::MEDIA)

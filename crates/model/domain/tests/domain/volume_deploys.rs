@@ -1,5 +1,6 @@
 //! Deploys of processes with volumes: placement, hand-overs, failures, lost nodes.
 
+mod adopted_data;
 mod databases;
 mod growth;
 mod lent;
