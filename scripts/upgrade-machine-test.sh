@@ -13,7 +13,6 @@ instances() { pgrep -f '^/dev/init -- ' | xargs; }
 stopped() { ! pgrep -f '^/dev/init -- '; }
 answers() { [ "$(curl -s --max-time 5 -o /dev/null -w '%{http_code}' "http://127.0.0.1:$1/")" = 404 ]; }
 serves() { answers 18080 && answers 18081; }
-status_of_private() { curl -s --max-time 5 -o /dev/null -w '%{http_code}' http://private.localhost/httpd; }
 
 up() { # PROGRAM DIRECTORY
     program=$1
@@ -58,7 +57,7 @@ switch_to() { # PROGRAM
 }
 
 # The web app is apart from the database, so that its releases leave the client alone.
-deploy_web() { # RELEASE
+write_web() { # RELEASE: the process ipv4 stays the same in all
     cat >web/holdfast.toml <<TOML
 app = "web"
 image.ref = "oci:$PWD/image:web"
@@ -75,11 +74,19 @@ memory = "64Mi"
 command = ["httpd", "-f", "-p", "0.0.0.0:8080"]
 ports = [{ name = "http", port = 8080 }]
 TOML
+}
+
+deploy_web() { # RELEASE
+    write_web "$1"
     (cd web && cli apply --yes --timeout 2m)
     cli exec web --app web -- env | grep -x "RELEASE=$1" || fail "release $1 does not run"
     until_true serves
     until_true has_five_instances
 }
+
+in_ipv4() { cli exec ipv4 --app web -- sh -c "$1"; }
+has_upload() { [ "$(in_ipv4 'cat /srv/files/contract')" = signed ]; }
+names_upload() { { cli status --app web || true; } | grep /srv/files; }
 
 has_five_instances() { [ "$(instances | wc -w)" -eq 5 ]; }
 
@@ -97,7 +104,7 @@ shut_down() {
 mkdir web store
 umoci init --layout image
 umoci new --image image:web
-for name in httpd env; do umoci insert --image image:web /bin/busybox "/bin/$name"; done
+for name in cat env httpd mkdir sh; do umoci insert --image image:web /bin/busybox "/bin/$name"; done
 umoci config --image image:web --config.cmd httpd --config.cmd -f --config.cmd -p --config.cmd 8080
 # The numbers are random, so that the client cannot write a lost row again after the recovery.
 cat >holdfast.toml <<TOML
@@ -132,43 +139,22 @@ database_started=$(sql 'select pg_postmaster_start_time()')
 check_database
 say "the old program runs an app, a database and its client"
 
-# A laptop often has the new command line before the server has it.
-cat >port.toml <<TOML
-app = "port"
-image.ref = "oci:$PWD/image:web"
-routes = [{ process = "web" }]
-processes.web = { memory = "64Mi", env.PORT = "\${routes.web.port}" }
-TOML
-"$NEW" apply --file port.toml --plan | grep 'env.PORT = 8080' || fail "the app would not get its port from the old server"
+# The instance has been ready for seconds, so this is no file of its start.
+in_ipv4 'mkdir -p /srv/files && echo signed >/srv/files/contract'
+sed '/^\[processes.ipv4\]/a env.CHANGED = "yes"' web/holdfast.toml >changed.toml
 
-cat >private.toml <<TOML
-app = "private"
-image.ref = "oci:$PWD/image:web"
-deploy.stable = "200ms"
-routes = [{ process = "web", login = true }]
-processes.web = { memory = "64Mi", ports = [8080], command = ["httpd", "-f", "-p", "8080", "-h", "/bin"] }
-TOML
-if "$NEW" apply --file private.toml --yes; then fail "the old server has deployed a route without its login"; fi
+# A laptop often has the new command line before the server has it.
+"$NEW" apply --file web/holdfast.toml --plan | grep 'no changes' || fail "the new command line would change the app"
 
 # Whatever the new program may write before it is finalised belongs in this paragraph.
 switch_to "$NEW"
 deploy_web 2
-sed 's/^\[databases.db\]/[databases.main]/' holdfast.toml >renamed.toml
-refuses "would be left behind" cli apply --file renamed.toml --yes
-sed -i '/^\[databases.main\]/a renamed_from = "db"' renamed.toml
-cli db export --output early.dump
 if raises_format; then
-    refuses "upgrade finalise" cli apply --file renamed.toml --yes
-    sed '/^deploy.stable/a deploy.check_answers = false' holdfast.toml >unchecked.toml
-    refuses "upgrade finalise" cli apply --file unchecked.toml --yes
-    sed '/^\[databases.db\]/a backup.every = "5m"' holdfast.toml >frequent.toml
-    refuses "upgrade finalise" cli apply --file frequent.toml --yes
-    refuses "upgrade finalise" cli db import early.dump --yes
-    refuses "upgrade finalise" cli secrets set NPM_TOKEN --build-only <<<'a secret'
-    refuses "upgrade finalise" cli users second-factor require
-    refuses "upgrade finalise" cli apply --file private.toml --yes
-    refuses "upgrade finalise" cli maintenance on --app web
-    refuses "upgrade finalise" cli tokens create script --role visitor
+    until_true names_upload
+    refuses "upgrade finalise" cli apply --file changed.toml --yes
+    refuses "upgrade finalise" cli volumes adopt --app web
+    sed '/^\[processes.web\]/a disposable = ["/srv/thumbnails"]' web/holdfast.toml >disposable.toml
+    refuses "upgrade finalise" cli apply --file disposable.toml --yes
 fi
 cli config namespaces create shop
 cli config set shop writer=new
@@ -204,27 +190,18 @@ if raises_format; then
     say "the old program does not start after finalising"
 fi
 switch_to "$NEW"
-cli secrets set NPM_TOKEN --build-only <<<'a secret'
 deploy_web 4
+cli apply --file changed.toml --yes --timeout 2m
+in_ipv4 env | grep -x CHANGED=yes || fail "the instance of the old program still runs"
+until_true has_upload
+say "a file that an instance of the old program has written outside of volumes is in the next one"
 check_database
 say "upgraded again and finalised; the database has all $(wc -l <expected) acknowledged rows, and was never restarted"
 confirmed cli apps delete web
 cli undelete web
 until_true serves
+until_true has_upload
 say "an app from before the upgrade was deleted and brought back"
-
-if raises_format; then
-    cli apply --file private.toml --yes --timeout 2m
-    [ "$(status_of_private)" = 401 ] || fail "the route with a login answers $(status_of_private)"
-    stop "$pid"
-    cp -a data/edge old-edge
-    cp data/node.toml old-edge
-    refuses "unknown field .login" timeout 60 "$OLD" edge --data-dir old-edge
-    up "$NEW" data
-    until_true serves
-    confirmed cli apps delete private
-    say "an old edge does not start with a stored plan that has a login"
-fi
 shut_down
 
 # The log has the path of the store.

@@ -23,7 +23,7 @@ pub fn confirm_uncovered(yes: YesArgs, uncovered: &UncoveredPath) -> Result<(), 
     let path = output::plain(&uncovered.path);
     let problem = uncovered.problem();
     let what =
-        format!("{}, so the files in {path} are lost whenever an instance ends", output::plain(&problem));
+        format!("{}, so the files in {path} would be lost with each new instance", output::plain(&problem));
     let next = format!(
         "mount a volume at {path}; if its files may be lost, the same command with --allow-ephemeral {}",
         quoted(&path)

@@ -60,8 +60,6 @@ pub(crate) struct ServiceUse {
     pub runs_from_mount: bool,
     /// The mounts in which it may keep data.
     pub data_mounts: Vec<DataMount>,
-    /// Whether it has any mount, or a variable that may name a database.
-    pub has_storage: bool,
     /// Whether it has variables that may choose Django's settings.
     pub chooses_settings: bool,
     /// What shows that it runs for development, as in `runs a development server`.
@@ -130,9 +128,6 @@ impl Stack {
                 mounts_source: mounts_source(&mounted_paths, &image),
                 runs_from_mount: runs_from_mount(node, &mounted_paths, &image),
                 data_mounts: data_mounts(node),
-                has_storage: !node.items_of("volumes").is_empty()
-                    || may_set(node, "DATABASE")
-                    || may_set(node, "DB_"),
                 chooses_settings: may_set(node, "DJANGO_SETTINGS_MODULE"),
                 image,
                 development_sign,

@@ -31,8 +31,6 @@ pub struct Generated {
 pub struct OwnImage {
     /// Why the app cannot serve visitors as it is, as a clause.
     pub fault: Option<String>,
-    /// Why the app certainly loses its data unless it has a volume, as a clause.
-    pub data_loss: Option<String>,
     /// The plain variables that the app needs in such an image.
     pub env: BTreeMap<String, String>,
     /// Whether the app keeps an SQLite database among its files.

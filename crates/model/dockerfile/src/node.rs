@@ -139,7 +139,7 @@ fn generate_for(project: &Project<'_>) -> Result<Generated, GenerateError> {
         if !database.is_in_image {
             needs::add_migrations(project, &database, &build, &start_script, &mut needs, &mut notes);
         }
-        written_files::keep_uploads(source, &code, &resolve("/app", &project.path), &mut needs, &mut notes);
+        written_files::keep_uploads(source, &code, &resolve("/app", &project.path), &mut needs);
         written_files::note_written_file(&code, &needs, &mut notes);
         needs.build_reads_variables = framework.is_some_and(|it| it.build_runs_app)
             || (database.prisma_directory.is_some() && source.has("prisma.config.ts"));

@@ -77,10 +77,6 @@ impl Plan<'_> {
     fn into_generated(self) -> Result<Generated, GenerateError> {
         let mut notes = self.setup.notes.clone();
         notes.extend(self.note_on_own_ignore_file()?);
-        let is_site = matches!(self.launch.served, Served::Site(_));
-        if self.setup.needs.volumes.is_empty() && self.framework.is_none() && !is_site {
-            notes.push("files that the app writes are lost with each deploy; keep them in a volume".into());
-        }
 
         let mut generated = Generated::new(self.description(), &self.stages()?, notes);
         generated.evidence = self.evidence();

@@ -8,9 +8,6 @@ pub(crate) const VOLUME: &str = "data";
 pub(crate) const DIRECTORY: &str = "/app/sqlite";
 /// The label in which an image of Node.js lists its kept files, as in `a.db:link,data/b.db:directory,c.db:DB_URL:file:`.
 pub(crate) const LABEL: &str = "holdfast.sqlite";
-/// The note for a database that Holdfast cannot keep by itself.
-pub(crate) const LOSS_NOTE: &str = "the app uses SQLite, and a database outside a volume is lost with each deploy; keep its \
-    file in a directory of its own, run `holdfast init`, and add a volume for that directory to holdfast.toml";
 
 const ENDINGS: [&str; 4] = [".db", ".db3", ".sqlite", ".sqlite3"];
 pub(crate) const SCHEMES: [&str; 3] = ["sqlite://", "sqlite:", "file:"];

@@ -28,14 +28,8 @@ const DATA_ENDINGS: [&str; 4] = [".json", ".csv", ".txt", ".pkl"];
 /// The texts by which a path begins at the directory of its own file.
 const OWN_DIRECTORY_SIGNS: [&str; 3] = ["__dirname", "__file__", "root_path"];
 
-/// Gives the app a volume for its uploads, or else warns of them. `app_directory` is the app's path in the image.
-pub(crate) fn keep_uploads(
-    source: &Source<'_>,
-    files: &[File],
-    app_directory: &str,
-    needs: &mut Needs,
-    notes: &mut Vec<String>,
-) {
+/// Gives the app a volume for its uploads. `app_directory` is the app's path in the image.
+pub(crate) fn keep_uploads(source: &Source<'_>, files: &[File], app_directory: &str, needs: &mut Needs) {
     let mut folders =
         files.iter().flat_map(|file| lines(&file.text).filter_map(|line| folder_in_line(&file.path, line)));
     let Some(folder) = folders.next() else { return };
@@ -44,12 +38,6 @@ pub(crate) fn keep_uploads(
     let has_code = files.iter().any(|file| file.path.starts_with(&format!("{}/", folder.path)));
     if !has_code && (folder.is_certain || source.has(&folder.path)) {
         needs.volumes.entry(VOLUME.into()).or_insert(resolve(app_directory, &folder.path));
-    } else {
-        notes.push(format!(
-            "the app saves uploads in {}, which each deploy empties; run `holdfast init`, and add a volume for that folder \
-             to holdfast.toml",
-            folder.path
-        ));
     }
 }
 

@@ -312,12 +312,7 @@ fn built_service_that_shows_debug_pages_is_a_question() {
 }
 
 #[test]
-fn built_service_that_loses_its_rows_is_a_question() {
-    let sqlite = "DATABASES = {'ENGINE': 'sqlite3'}";
-
-    let text = output_of_django("", sqlite);
-    check(&text, &["error: ", "each deploy loses its SQLite database", "all the same"]);
-
-    let text = output_of_django("volumes: ['./data:/data']", sqlite);
+fn built_service_with_sqlite_is_no_question() {
+    let text = output_of_django("", "DATABASES = {'ENGINE': 'sqlite3'}");
     check(&text, &["[processes.app]"]);
 }

@@ -70,10 +70,7 @@ impl Translator<'_> {
         let at = &item.node.at;
         let contains_build_context = context.is_some_and(|context| path_below(context, &path).is_some());
         if contains_build_context {
-            let text = format!(
-                "{path} is not mounted: the image is built from it, and must have its files. What the app writes \
-                 there is lost at a restart; mount a volume for that"
-            );
+            let text = format!("{path} is not mounted: the image is built from it, and must have its files");
             self.note(at, text);
             return None;
         }

@@ -121,14 +121,6 @@ const FRAMEWORKS: &[Framework] = &[
         ],
     },
     Framework {
-        title: "SQLite",
-        signs: &[LARAVEL, Sign { files: ".env.example", text: "DB_CONNECTION=sqlite" }],
-        needs: &[Need::Note(
-            "each deploy loses the app's SQLite database, unless DB_DATABASE names a file in a volume; a generated \
-             Dockerfile (-f composer.json) keeps it",
-        )],
-    },
-    Framework {
         title: "MySQL",
         signs: &[LARAVEL, Sign { files: "config/database.php", text: "'DB_URL'" }, LARAVEL_MYSQL],
         needs: &[
@@ -288,18 +280,11 @@ impl OwnImage {
             }
             Need::SqliteUrl(name) => self.keep_sqlite(translator, app, name),
             Need::Note(text) => translator.note(&self.at, text),
-            Need::Volume(directory) => match &self.stage.working_dir {
-                Some(base) => {
-                    app.add_inferred_volume(self.index, directory, &resolve(base, directory), &self.at)
+            Need::Volume(directory) => {
+                if let Some(base) = &self.stage.working_dir {
+                    app.add_inferred_volume(self.index, directory, &resolve(base, directory), &self.at);
                 }
-                None => {
-                    let text = format!(
-                        "the app keeps data in {directory}, which each deploy discards; name a WORKDIR, so that this \
-                         directory can become a volume"
-                    );
-                    translator.note(&self.at, text);
-                }
-            },
+            }
         }
     }
 

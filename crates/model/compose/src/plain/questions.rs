@@ -277,15 +277,11 @@ fn fault_of_image(
         return None;
     }
 
-    let own_image = own_image::recognise(translator, context)?.own_image;
-    let mut faults = Vec::from_iter(own_image.fault);
-    if app.volumes.is_empty() && stage.volumes.is_empty() {
-        faults.extend(own_image.data_loss);
-    }
-    if faults.is_empty() { None } else { Some(format!("in the image of {path}, {}", faults.join(", and "))) }
+    let fault = own_image::recognise(translator, context)?.own_image.fault?;
+    Some(format!("in the image of {path}, {fault}"))
 }
 
-/// Why a service that Compose files build would show debug pages or lose its rows. The text goes on from "it", which is
+/// Why a service that Compose files build would show debug pages. The text goes on from "it", which is
 /// the file. `input` has no directory, because the contexts of services are relative to the folder.
 pub(crate) fn fault_of_stack(input: &Input<'_>, stack: &Stack) -> Option<String> {
     let translator = &mut Translator::new(input);
@@ -301,15 +297,6 @@ pub(crate) fn fault_of_stack(input: &Input<'_>, stack: &Stack) -> Option<String>
         {
             return Some(format!(
                 "builds {} with `DEBUG = True` in {file}, which shows debug pages",
-                service.name
-            ));
-        }
-
-        let has_storage = service.has_storage || !stack.support_names().is_empty();
-        if !has_storage && own_image::recognise(translator, context).is_some_and(|it| it.own_image.has_sqlite)
-        {
-            return Some(format!(
-                "gives {} no volume, so each deploy loses its SQLite database",
                 service.name
             ));
         }

@@ -4,15 +4,14 @@ use super::{
     app::{App, Build, Recipe, Role},
     folder::holds_only_data,
     generation::language_of,
-    own_image,
 };
-use crate::{FILE_NAMES, Translator, own_dockerfile::Stage, yaml::At};
+use crate::{FILE_NAMES, Translator, own_dockerfile::Stage};
 use holdfast_dockerfile::resolve;
 
 /// A project that keeps one of these out of its repository writes to it.
 const FOLDERS: [&str; 5] = ["data", "uploads", "public/uploads", "static/uploads", "app/static/uploads"];
 
-/// Gives a website a volume for each such folder, and warns of an SQLite database that has none.
+/// Gives a website a volume for each such folder.
 pub(super) fn add_volumes(translator: &mut Translator<'_>, app: &mut App) {
     let Some(index) = app.build_index_of(&app.workloads[0]) else { return };
     let build = &app.builds[index];
@@ -21,23 +20,13 @@ pub(super) fn add_volumes(translator: &mut Translator<'_>, app: &mut App) {
     }
 
     let at = build.at.clone();
-    let context = build.context.clone();
-    let is_own = build.generated.is_none();
-    let directory = directory_in_image(build);
+    let Some(directory) = directory_in_image(build) else { return };
 
     for folder in written_folders(translator, build) {
-        match &directory {
-            Some(directory) if translator.may_add_volume(&resolve(directory, folder)) => {
-                let name = folder.rsplit('/').next().unwrap_or(folder);
-                app.add_inferred_volume(index, name, &resolve(directory, folder), &at);
-            }
-            Some(_) => {}
-            None => note_loss(translator, app, &at, &format!("the app seems to write to {folder}")),
+        let path = resolve(&directory, folder);
+        if translator.may_add_volume(&path) {
+            app.add_inferred_volume(index, folder.rsplit('/').next().unwrap_or(folder), &path, &at);
         }
-    }
-
-    if is_own && own_image::recognise(translator, &context).is_some_and(|it| it.own_image.has_sqlite) {
-        note_loss(translator, app, &at, "the app uses SQLite");
     }
 }
 
@@ -78,14 +67,4 @@ fn is_data_of_app(translator: &mut Translator<'_>, build: &Build) -> bool {
 
     let is_deployed = translator.input.deployed.mounts.iter().any(|(_, _, path)| path.ends_with("/data"));
     is_deployed || holds_only_data(translator, &resolve(&build.context, "data"))
-}
-
-fn note_loss(translator: &mut Translator<'_>, app: &App, at: &At, reason: &str) {
-    if app.volumes.is_empty() && app.first_database().is_none() {
-        let text = format!(
-            "{reason}, and files outside a volume are lost with each deploy; run `holdfast init`, and add a volume for \
-             their directory to holdfast.toml"
-        );
-        translator.note(at, text);
-    }
 }

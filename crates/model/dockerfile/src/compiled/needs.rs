@@ -43,7 +43,7 @@ pub(super) fn detect(
         needs.postgres_variable = Some("DATABASE_URL".into());
         if libraries.has_sqlite {
             notes.push(
-                "the program can also use SQLite, whose file each deploy would lose; make sure that it takes its database \
+                "the program can also use SQLite; make sure that it takes its database \
                  from DATABASE_URL, without a prefix"
                     .into(),
             );
@@ -57,9 +57,7 @@ pub(super) fn detect(
             }
         }
     } else if libraries.has_sqlite {
-        if !keep_sqlite(source, code, &mut needs) {
-            notes.push(sqlite::LOSS_NOTE.into());
-        }
+        keep_sqlite(source, code, &mut needs);
     } else if libraries.has_postgres {
         needs.postgres_parts = postgres_parts(code.values.iter().map(|value| value.text.clone()));
     }
@@ -91,8 +89,8 @@ fn replace_development_default(code: &Code, value: &Value, needs: &mut Needs) {
     }
 }
 
-/// Puts the SQLite database that the project names on a volume. Returns whether that was possible.
-fn keep_sqlite(source: &Source<'_>, code: &Code, needs: &mut Needs) -> bool {
+/// Puts the SQLite database that the project names on a volume, if that is possible.
+fn keep_sqlite(source: &Source<'_>, code: &Code, needs: &mut Needs) {
     for value in &code.values {
         let Some(path) = database_path(&value.text) else { continue };
         let relative = path.trim_start_matches("./");
@@ -100,14 +98,14 @@ fn keep_sqlite(source: &Source<'_>, code: &Code, needs: &mut Needs) -> bool {
 
         // A database that comes with the project is its content, which each deploy should replace.
         if source.has(relative) {
-            return false;
+            return;
         }
 
         // A volume would hide later changes of the other files in its directory.
         let is_empty = source.list(directory).iter().all(|name| name.starts_with('.'));
         if !directory.is_empty() && !path.starts_with('/') && is_empty {
             needs.volumes.insert(sqlite::VOLUME.into(), format!("/app/{directory}"));
-            return true;
+            return;
         }
         if let Some(variable) = &value.variable {
             needs.volumes.insert(sqlite::VOLUME.into(), sqlite::DIRECTORY.into());
@@ -115,8 +113,7 @@ fn keep_sqlite(source: &Source<'_>, code: &Code, needs: &mut Needs) -> bool {
                 variable.clone(),
                 value.text.replacen(path, &format!("{}/{name}", sqlite::DIRECTORY), 1),
             );
-            return true;
+            return;
         }
     }
-    false
 }

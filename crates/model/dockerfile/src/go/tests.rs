@@ -94,10 +94,10 @@ fn configuration_for_a_laptop_is_overridden() {
 }
 
 #[test]
-fn sqlite_is_kept_or_its_loss_is_named() {
+fn sqlite_is_kept_if_a_variable_names_its_file() {
     let module = ("go.mod", "module shop\nrequire github.com/mattn/go-sqlite3 v1.0.0");
     let fixed = [module, ("main.go", "package main\nopen(\"shop.db\")")];
-    check(&output_with(&fixed, &Settings::default()), &["CGO_ENABLED=1", "lost with each deploy"]);
+    check(&output_with(&fixed, &Settings::default()), &["CGO_ENABLED=1"]);
 
     let needs = needs(&[module, ("main.go", "package main\nenv(\"DSN\", \"file:shop.db?wal=1\")")]);
     assert_eq!(needs.env["DSN"], "file:/app/sqlite/shop.db?wal=1");

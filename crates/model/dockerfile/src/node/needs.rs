@@ -9,7 +9,7 @@ use super::{
     sqlite::Kept,
     variables::{compiled_variables, declared_variables, reads},
 };
-use crate::{code_files::File, folder::resolve, generated::Needs, postgres::TLS_NOTE, sqlite};
+use crate::{code_files::File, folder::resolve, generated::Needs, postgres::TLS_NOTE};
 
 /// The names of the scripts that migrate a database, with the preferred one first.
 const MIGRATION_SCRIPTS: [&str; 6] =
@@ -55,12 +55,9 @@ pub(super) fn collect(
         ));
     }
 
-    if database.is_in_image && needs.volumes.is_empty() {
-        notes.push(sqlite::LOSS_NOTE.into());
-    }
     if !kept.paths().is_empty() {
         notes.push(format!(
-            "the SQLite database {} needs a volume at {}; a database at another path is lost with each deploy",
+            "the SQLite database {} needs a volume at {}",
             kept.paths().join(" and "),
             kept.needs.volumes.values().cloned().collect::<Vec<_>>().join(" and "),
         ));

@@ -455,31 +455,16 @@ fn written_files_choose_between_server_and_site() {
 }
 
 #[test]
-fn any_driver_for_sqlite_gets_the_note_on_volumes() {
-    for dependencies in ["express better-sqlite3", "express pg @acme/sqlite3"] {
-        let package = package(dependencies, json!({ "start": "node server.js" }));
-        check(&plan_with(&package, &[], &Settings::default()), &["a database outside a volume is lost"]);
-    }
-}
-
-fn server_with(dependencies: &str, files: Project<'_>) -> String {
-    plan(&package(dependencies, json!({ "start": "node server.js" })), files)
-}
-
-#[test]
 fn sqlite_is_kept_wherever_the_code_names_it() {
     for (line, wanted) in [
         ("process.env.DB_FILE || '/etc/todos/a.db'", [r#""DB_FILE": "/app/sqlite/a.db""#, "!ln -s"]),
         ("new Database('./var/db/a.db')", [r#"{"data": "/app/var/db"}"#, "!ln -s"]),
         ("new Database('/data/a.sqlite')", [r#"{"data": "/data"}"#, "!ln -s"]),
         ("new Database('a.db')", [r#"{"data": "/app/sqlite"}"#, "ln -s /app/sqlite/a.db a.db"]),
-        (
-            "open(path.join(__dirname, 'a.db'))",
-            ["/app/sqlite/src-a.db src/a.db", "!is lost with each deploy;"],
-        ),
+        ("open(path.join(__dirname, 'a.db'))", ["/app/sqlite/src-a.db src/a.db", "!volumes: {}"]),
         ("open(path.join(__dirname, '..', 'data', 'a.db'))", [r#"{"data": "/app/data"}"#, "!ln -s"]),
-        ("open(path.join(folder, 'a.db'))", ["volumes: {}", "is lost with each deploy;"]),
-        ("open(folder + '/a.db')", ["volumes: {}", "is lost with each deploy;"]),
+        ("open(path.join(folder, 'a.db'))", ["volumes: {}", "!ln -s"]),
+        ("open(folder + '/a.db')", ["volumes: {}", "!ln -s"]),
         ("open('a;b.db')", ["volumes: {}", "!a;b"]),
     ] {
         let code = format!("require('sqlite3')\n{line}");
@@ -571,7 +556,7 @@ fn uploads_and_the_sqlite_of_node_itself_are_kept() {
 
     for (line, wanted) in [
         ("cb(null, path.join(__dirname, '../public/uploads'))", r#"{"uploads": "/app/public/uploads"}"#),
-        ("cb(null, path.join(root, 'uploads'))", "saves uploads in uploads, which each deploy empties"),
+        ("cb(null, path.join(root, 'uploads'))", "volumes: {}"),
         ("app.use('/uploads', router)", "volumes: {}"),
     ] {
         check(&server_with("multer", &[("routes/files.js", line)]), &[wanted]);

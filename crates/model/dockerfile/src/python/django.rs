@@ -80,10 +80,7 @@ impl Media {
         match self {
             Self::Served => format!("{need}, and are served below MEDIA_URL, as urls.py does with DEBUG on"),
             Self::Kept => format!("{need}; only the app's own views serve them"),
-            Self::Unmanaged => {
-                let loss = "uploads in MEDIA_ROOT are lost with each deploy unless it is in a volume";
-                format!("{loss}, and Django does not serve them with DEBUG off")
-            }
+            Self::Unmanaged => "Django does not serve the uploads in MEDIA_ROOT with DEBUG off".to_owned(),
         }
     }
 }
@@ -227,11 +224,6 @@ impl Django<'_> {
             own.fault = Some(format!(
                 "ALLOWED_HOSTS in {file} lacks the app's address, so each visitor gets an error"
             ));
-        }
-
-        let is_fixed = settings.assignment("DATABASES").is_some_and(|it| it.variable_reads().is_empty());
-        if own.has_sqlite && is_fixed && !settings.contains("DATABASE_URL") {
-            own.data_loss = Some(format!("each deploy loses the SQLite database of {file}"));
         }
 
         let debug_assignment = debug_off(settings);
@@ -495,9 +487,6 @@ impl Django<'_> {
                 "the settings have a SECRET_KEY for development; set the variable SECRET_KEY to replace it"
                     .into(),
             );
-        }
-        if settings.contains("backends.sqlite3") {
-            app.notes.push("an SQLite database is lost with each deploy unless it is in a volume".into());
         }
         if !self.source.text("Procfile").unwrap_or_default().contains("release:") {
             app.notes.push("to run migrations, add `release: python manage.py migrate` to a Procfile".into());

@@ -163,7 +163,7 @@ fn add_data(source: &Source<'_>, dependencies: &Dependencies, app: &mut App) {
 
     add_database(source, dependencies, &files, &code, app);
     if !is_from_first_template(source.settings) {
-        written_files::keep_uploads(source, &files, "/app", &mut app.needs, &mut app.notes);
+        written_files::keep_uploads(source, &files, "/app", &mut app.needs);
         written_files::note_written_file(&files, &app.needs, &mut app.notes);
         app.needs.read_variables.extend(code.variable_reads().into_iter().map(|read| read.name));
     }
@@ -204,7 +204,6 @@ fn add_database(
     }
     app.own_image.has_sqlite = true;
     if !is_kept && (is_from_first_template(source.settings) || !sqlite::is_written(files)) {
-        app.notes.push(sqlite::LOSS_NOTE.into());
         return;
     }
 

@@ -407,7 +407,7 @@ fn fields_of_pydantic_settings_are_variables() {
 fn sqlite_gets_a_volume_if_the_app_writes_to_it() {
     let reader = ("shop/db.py", "sqlite3.connect('a.db')");
     let writer = ("shop/db.py", "sqlite3.connect('a.db').commit()");
-    check(&plan(&[FLASK, APP, reader]), &["volumes: {}", "is lost with each deploy"]);
+    check(&plan(&[FLASK, APP, reader]), &["volumes: {}"]);
 
     let kept = [r#"{"data": "/app/sqlite"}"#, "sitecustomize.py"];
     check(&plan(&[FLASK, APP, writer]), &kept);

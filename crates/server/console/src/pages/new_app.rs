@@ -597,7 +597,7 @@ fn risk_checkboxes(answer: &PlanAnswer) -> Html {
             p { label {
                 input type="checkbox" name="allow_ephemeral" value=(uncovered.path) required;
                 " Deploy although " (uncovered.process) " loses the files in " (uncovered.path)
-                " whenever an instance ends"
+                " with each new instance"
             } }
         }
 

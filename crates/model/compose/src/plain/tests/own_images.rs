@@ -96,7 +96,7 @@ fn ignored_folders_of_data_become_volumes() {
     check(&output(&[PACKAGE, SERVER, ignore]), &[r#"path = "/app/data""#, r#"path = "/app/public/uploads""#]);
     check(&output(&[PACKAGE, SERVER, ignore, ("data/sales.csv", "")]), &["!/app/data"]);
     check(&output(&[("index.html", ""), ignore]), &["![[volumes]]"]);
-    check(&output(&[DOCKERFILE, ignore]), &["![[volumes]]", "seems to write to data"]);
+    check(&output(&[DOCKERFILE, ignore]), &["![[volumes]]"]);
 }
 
 #[test]
@@ -179,13 +179,6 @@ fn mount_of_the_compose_file_comes_with_the_variable_that_names_it() {
     let compose = "services:\n  app: { image: a/b, volumes: ['files:/srv/files'], environment: { DIR: /srv/files, A: b } }";
     let text = output_of_named(&[DOCKERFILE, ("compose.yaml", compose)], &["Dockerfile"]);
     check(&text, &[r#"DIR = "/srv/files""#, "!A = "]);
-}
-
-#[test]
-fn laravel_on_sqlite_is_warned_of_in_an_own_image() {
-    let project =
-        [DOCKERFILE, ("composer.json", r#""laravel/framework""#), (".env.example", "DB_CONNECTION=sqlite")];
-    check(&output(&project), &["each deploy loses"]);
 }
 
 #[test]

@@ -438,7 +438,7 @@ fn certificate_cell(rows: &[CertificateRow], host: &HostPattern, now: Timestamp)
 async fn volume_list(app: &AppPage) -> Html {
     if app.status.volumes.is_empty() {
         return html! {
-            p .none { "No volumes: files are lost when an instance ends. Add " code { "[[volumes]]" } " to the manifest." }
+            p .none { "No volumes. Databases and uploads that the app writes get one with its next deploy." }
         };
     }
 
