@@ -144,7 +144,8 @@ in_ipv4 'mkdir -p /srv/files && echo signed >/srv/files/contract'
 sed '/^\[processes.ipv4\]/a env.CHANGED = "yes"' web/holdfast.toml >changed.toml
 
 # A laptop often has the new command line before the server has it.
-"$NEW" apply --file web/holdfast.toml --plan | grep 'no changes' || fail "the new command line would change the app"
+sed '/^size = /d' holdfast.toml >unsized.toml
+"$NEW" apply --file unsized.toml --plan || fail "the old server cannot read a volume that states no size"
 
 # Whatever the new program may write before it is finalised belongs in this paragraph.
 switch_to "$NEW"

@@ -180,7 +180,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     }
 
     let mut loaded = preview_manifest::manifest_for(context, loaded, target).await?;
-    remove_pull_policies_for_old_server(context, &mut loaded.manifest).await;
+    remove_keys_for_old_server(context, &mut loaded.manifest).await;
     if let Some(app) = &global.app
         && *app != loaded.manifest.app
     {
@@ -236,16 +236,21 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     Ok(())
 }
 
-/// A server of version 1.1 cannot read `pull`, and looks every tag up.
-async fn remove_pull_policies_for_old_server(context: &Context, manifest: &mut Manifest) {
+/// A server of version 1.1 cannot read `pull` and `grows`, which a file that worked with it may get. It looks every tag up,
+/// and its volumes keep their first sizes.
+async fn remove_keys_for_old_server(context: &Context, manifest: &mut Manifest) {
+    if !manifest.has_pull_policies() && manifest.volumes.iter().all(|volume| !volume.grows) {
+        return;
+    }
+
     // Any error is left to the plan, which follows.
-    if manifest.has_pull_policies()
-        && let Ok(server) = context.client.read(routes::VERSION, &[]).await
-        && server
-            .version
-            .parse::<ProgramVersion>()
-            .is_ok_and(|version| version < ProgramVersion::new(1, 2, 0))
-    {
+    let Ok(server) = context.client.read(routes::VERSION, &[]).await else { return };
+    if !server.version.parse::<ProgramVersion>().is_ok_and(|version| version < ProgramVersion::new(1, 2, 0)) {
+        return;
+    }
+
+    manifest.volumes.iter_mut().for_each(|volume| volume.grows = false);
+    if manifest.has_pull_policies() {
         manifest.remove_pull_policies();
         context.form.note("note: the pull policy is left out; it needs servers of version 1.2 or later");
     }
