@@ -142,6 +142,29 @@ from_package() {
     equal "the cap of memory" "$(on one 'cat /sys/fs/cgroup/holdfast-*/ins_*/memory.max' | sort -u)" $((32 << 20))
 }
 
+has_room() { [ "$(holdfast volumes show data --app files --json | jq .free)" -gt $(($1 << 20)) ]; }
+
+# A volume grows under a running app. That needs CAP_SYS_RESOURCE, which the other tests may lack.
+volume_growth() {
+    cat >"$lab/files.toml" <<END
+app = "files"
+image.ref = "busybox:stable"
+deploy.stable = "1s"
+processes.web = { memory = "32Mi", ports = [8080], command = ["httpd", "-f", "-p", "8080", "-h", "/www"] }
+volumes = [{ name = "data", process = "web", path = "/data", size = "64Mi", grows = true }]
+END
+    holdfast apply --yes -f "$lab/files.toml"
+    local before
+    before=$(instance_pids)
+
+    # The second file does not fit into the first size.
+    holdfast exec --app files -- dd if=/dev/zero of=/data/one bs=1M count=40 conv=fsync </dev/null
+    eventually has_room 60
+    holdfast exec --app files -- dd if=/dev/zero of=/data/two bs=1M count=50 conv=fsync </dev/null
+    equal "what runs" "$(instance_pids)" "$before"
+    holdfast stop --app files
+}
+
 # Runs the code blocks of the manual's tutorial from its third section on. A directory stands in for the bucket, and an
 # uploaded certificate for Let's Encrypt.
 tutorial() (

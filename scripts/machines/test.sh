@@ -27,9 +27,9 @@ show_journals() {
     done
 }
 
-[ $# -gt 0 ] || set -- bad_input first_machine tutorial second_machine beside_docker beside_ufw beside_firewalld \
-    beside_resolved system_packages reboot_machine refused_upgrades broken_upgrade hanging_upgrade interrupted_upgrade \
-    upgrade go_back finalise removal behind_nginx database replace_key
+[ $# -gt 0 ] || set -- bad_input first_machine tutorial volume_growth second_machine beside_docker beside_ufw \
+    beside_firewalld beside_resolved system_packages reboot_machine refused_upgrades broken_upgrade hanging_upgrade \
+    interrupted_upgrade upgrade go_back finalise removal behind_nginx database replace_key
 trap 'echo "FAILED: $BASH_COMMAND (${BASH_SOURCE[0]}:$LINENO)" >&2' ERR
 trap '[ $? = 0 ] || show_journals' EXIT
 start_lab

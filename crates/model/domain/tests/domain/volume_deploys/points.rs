@@ -279,12 +279,12 @@ fn point_that_loses_a_part_goes_whole() {
     // A user deletes a part.
     let task = volume::Task::DeleteSnapshot(2);
     fixture.sim.ok(Command::Volume(VolumeCommand::Request { volume: uploads, task }));
-    fixture.report(uploads, |report| drop(report.snapshots.remove(1)));
+    fixture.report(uploads, |report| report.snapshots.retain(|snapshot| snapshot.number != 2));
     fixture.seconds(1);
     assert_eq!((fixture.parts("db"), fixture.notices()), (vec![parts[0], parts[2]], vec![]));
 
     // A host makes room.
-    fixture.report(uploads, |report| drop(report.snapshots.remove(0)));
+    fixture.report(uploads, |report| report.snapshots.retain(|snapshot| snapshot.number != 1));
     fixture.seconds(1);
     assert_eq!(fixture.parts("db"), [parts[2]]);
     assert_eq!(fixture.notices()[0].0, VolumeFault::PointsRemoved);
