@@ -424,6 +424,23 @@ admin = { image = 'adminer', depends_on = ['db'] }\n";
 }
 
 #[test]
+fn volume_or_database_without_a_size_grows() {
+    let volume = "[processes.web]\n[[volumes]]\nname = 'data'\nprocess = 'web'\npath = '/data'\n";
+    for (table, starting_mib) in [(volume, 1024), (DATABASE, 5120)] {
+        for (lines, mib, grows) in [
+            ("", starting_mib, true),
+            ("grows = false", starting_mib, false),
+            ("size = '2Gi'", 2048, false),
+            ("size = '2Gi'\ngrows = true", 2048, true),
+        ] {
+            let manifest = good(&app(&format!("{table}{lines}")), "prod");
+            let volume = &manifest.volumes[0];
+            assert_eq!((volume.size, volume.grows), (ByteSize::from_mib(mib), grows), "{table}{lines}");
+        }
+    }
+}
+
+#[test]
 fn errors_of_a_database_name_its_own_line() {
     for (line, words) in [
         ("size = '100Mi'", "at least 1Gi"),

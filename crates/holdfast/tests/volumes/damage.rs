@@ -113,7 +113,7 @@ fn failed_release_keeps_previous_and_offers_snapshot() -> Outcome {
     assert_eq!(release, ["2"]);
     let row = cluster.wait_state(APP, "data", "in_use")?;
     let snapshots = row["snapshots"].as_array().expect("a list");
-    let before = snapshots.iter().find(|snapshot| snapshot["before_release"] == 3).expect("a snapshot");
+    let before = snapshots.iter().rfind(|snapshot| snapshot["before_release"] == 3).expect("a snapshot");
     let name = before["number"].to_string();
     assert_refused(&failed, &["exited", &format!("--snapshot {name}")]);
 

@@ -158,6 +158,7 @@ impl Fixture {
 
     /// One step for each volume and instance. Stopping takes a step, so a successor can race with it.
     fn agent(&mut self, node: NodeId) {
+        self.follow_points();
         let plan = self.plan(node);
         for (id, wanted) in &plan.volumes {
             if !self.follow_move(*id, wanted) && self.sim.state.volumes.all[id].report.size < wanted.size {

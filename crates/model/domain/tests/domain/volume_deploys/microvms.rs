@@ -113,8 +113,8 @@ fn snapshot_from_before_a_failed_microvm_serves_a_container() {
     let mut fixture = serving();
     assert_eq!((fixture.deploy(microvm("broken")), fixture.writers()), (DeployState::Failed, vec![]));
     assert_wording!("deploy fails on a microVM's volume", fixture.explained());
-    fixture.suggests("holdfast volumes restore data --snapshot 1");
-    restore_snapshot(&mut fixture, 1);
+    fixture.suggests("holdfast volumes restore data --snapshot 2");
+    restore_snapshot(&mut fixture, 2);
     assert_eq!(fixture.writers(), [(1, vec![fixture.data(0).0])]);
 }
 
