@@ -530,6 +530,50 @@ fn every_event() -> Vec<Event> {
     events.push(crate::answers::event());
     events.extend(crate::front_door::events());
     events.push(token_created(Role::Visitor));
+    events.extend(of_data());
+    events
+}
+
+fn of_data() -> Vec<Event> {
+    use holdfast_domain::{
+        adopted_data::{AdoptedVolume, DataChange, DataEvent},
+        volumes::{EnvPoint, PointChange, VolumeEvent},
+    };
+    use holdfast_types::{
+        ByteSize, EnvId, InstanceId, Name, VolumeId,
+        layer::{DataKind, DataPath},
+        manifest::Volume,
+    };
+
+    let [process, name] = ["web", "web-files"].map(|text| text.parse::<Name>().expect("a name"));
+    let volume = VolumeId::from_u128(2);
+    let instance = InstanceId::from_u128(3);
+    let data = DataPath::whole("/app/files", DataKind::Uploads);
+    let adopted = AdoptedVolume {
+        volume: Volume::new(name.clone(), process.clone(), data.dir.clone(), ByteSize::from_mib(1024)),
+        process,
+        data: data.clone(),
+        sources: vec![instance],
+        unfilled: Some(volume),
+        declared_by: None,
+        is_left_behind: false,
+    };
+
+    let at = Timestamp::from_ms(4);
+    let point = EnvPoint { at, before_release: Some(5), volumes: vec![volume] };
+    let mut events = vec![
+        Event::InstanceChanged { instance, report: 6, seen: at, change: Change::Wrote(vec![data]) },
+        Event::Volume(VolumeEvent::Point { volume, change: PointChange::Requested { point, deploy: None } }),
+    ];
+    for change in [
+        DataChange::Adopted(Box::new(adopted)),
+        DataChange::Undone(name.clone()),
+        DataChange::Disposable(["/app/thumbnails".to_owned()].into()),
+        DataChange::LeftBehind(name.clone()),
+        DataChange::Returned(name),
+    ] {
+        events.push(Event::Data(DataEvent { env: EnvId::from_u128(1), change }));
+    }
     events
 }
 
