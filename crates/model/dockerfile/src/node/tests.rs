@@ -454,6 +454,10 @@ fn written_files_choose_between_server_and_site() {
     }
 }
 
+fn server_with(dependencies: &str, files: Project<'_>) -> String {
+    plan(&package(dependencies, json!({ "start": "node server.js" })), files)
+}
+
 #[test]
 fn sqlite_is_kept_wherever_the_code_names_it() {
     for (line, wanted) in [

@@ -675,9 +675,9 @@ fn every_variant_round_trips() {
 fn distinguishes_newer_format_from_corrupt_bytes() {
     let envelope = envelopes().remove(0);
     let mut bytes = codec::encode(&envelope);
-    bytes[0] = 3;
+    bytes[0] = 4;
     let newer = codec::decode(envelope.id, envelope.epoch, &bytes).expect_err("a newer format");
-    assert_eq!(newer.to_string(), "event 1 has format version 3; this Holdfast reads up to 2");
+    assert_eq!(newer.to_string(), "event 1 has format version 4; this Holdfast reads up to 3");
     bytes[0] = 1;
     for cut in 1..bytes.len() {
         let broken = codec::decode(envelope.id, envelope.epoch, &bytes[..cut]).expect_err("cut short");
