@@ -113,7 +113,7 @@ async fn read(
 
 async fn list_files(context: &Context, layer: &LayerArg) -> Result<(), Failure> {
     let frames = read(context, layer, LayerQuery { list: true, ..LayerQuery::default() }).await?;
-    let (sender, listing) = mpsc::channel();
+    let (sender, listing) = mpsc::sync_channel(1);
     let received = volume_copy::consume(frames, move |from: &mut dyn Read| {
         sender.send(std::io::read_to_string(from.take(LISTING_BYTES_MAX))?).map_err(std::io::Error::other)
     });

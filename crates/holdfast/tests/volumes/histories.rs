@@ -207,7 +207,7 @@ processes.web = {{ memory = '64Mi', ports = [8080] }}
             }
             Step::DeployImage => {
                 self.version = (self.version + 2) % VERSIONS;
-                self.run(&["deploy", "--image", &self.image()])
+                self.run(&["deploy", "--image", &self.image(), "--yes"])
             }
             Step::Rollback => {
                 let Some((release, version)) =

@@ -27,7 +27,7 @@ pub struct KeptLayerRow {
 impl Listed for KeptLayerRow {
     const EMPTY: &'static str = "no layer of an earlier instance is kept";
     const COLUMNS: &'static [Column<Self>] = &[
-        ("Instance", |row, _| Cell::id(&row.instance.to_string())),
+        ("Instance", |row, _| Cell::id(row.instance)),
         ("Process", |row, _| Cell::text(&row.process)),
         ("Release", |row, _| Cell::text(row.release)),
         ("Node", |row, _| Cell::text(&row.node)),

@@ -33,7 +33,7 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<KeptLay
         }
     }
     rows.sort_by(|one, other| one.0.cmp(&other.0));
-    Ok(read.page(rows.into_iter()))
+    Ok(read.page(rows))
 }
 
 /// `POST …/layers/{id}/copy-out`

@@ -102,7 +102,7 @@ pub enum VolumesVerb {
     Verify(VolumeArg),
     /// Replace a volume with a snapshot or a backup. The old copy is kept, but can no longer be written
     #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
-    Restore(restore::RestoreArgs),
+    Restore(Box<restore::RestoreArgs>),
     /// Copy files into a volume that is not in use
     #[command(add = Uses::SERVER | Uses::ENV)]
     CopyIn(copy::CopyIn),
@@ -205,7 +205,7 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
         }
         VolumesVerb::Backup(volume) => run_task(context, volume, Task::Backup).await,
         VolumesVerb::Verify(volume) => run_task(context, volume, Task::Verify).await,
-        VolumesVerb::Restore(args) => restore::run(context, args).await,
+        VolumesVerb::Restore(args) => restore::run(context, *args).await,
         VolumesVerb::CopyIn(args) => copy::run_in(context, args).await,
         VolumesVerb::CopyOut(args) => copy::run_out(context, args).await,
         VolumesVerb::Store(OptionalVerb { verb }) => backup_store::run(context, verb).await,

@@ -234,7 +234,7 @@ fn undo(
     let adopted = record.data.of_volume(name).ok_or_else(|| missing(format!("an adopted volume {name}")))?;
 
     // Its instances cannot go on without the volume, so they stop before others replace them.
-    let mut events = Vec::new();
+    let mut events = vec![event(env, DataChange::Undone(name.clone()))];
     for (id, instance) in state.instances_of(env) {
         let has_volume = state.volumes.of_instance(id).any(|(_, volume)| volume.name == *name);
         if has_volume && instance.is_live() {
@@ -242,7 +242,6 @@ fn undo(
             events.push(Event::InstanceReleased { instance: id, forced: true });
         }
     }
-    events.push(event(env, DataChange::Undone(name.clone())));
 
     let summary = format!(
         "{} goes on without volume {name}, which keeps its data; {} is disposable from now on",

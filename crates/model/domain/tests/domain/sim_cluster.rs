@@ -545,6 +545,11 @@ impl SimCluster {
         if before.is_evicted(instance) {
             return;
         }
+        // A user has taken an adopted volume away from it.
+        let own = &before.releases[&instance.release];
+        if before.volumes.of_instance(id).any(|(_, volume)| own.declared_volume(&volume.name).is_none()) {
+            return;
+        }
         let env = &before.envs[&instance.env];
         let Some(target) = env.target().and_then(|id| before.deploys.get(&id)) else { return };
         let manifest = &before.releases[&target.release].manifest;

@@ -58,6 +58,15 @@ impl Fixture {
         all
     }
 
+    fn reasons(&self) -> String {
+        self.sim.verdict(self.env()).reasons.iter().map(|line| line.fault.why() + "\n").collect()
+    }
+
+    #[track_caller]
+    fn assert_reason(&self, part: &str) {
+        assert!(self.reasons().contains(part), "{}", self.reasons());
+    }
+
     fn roll_back(&mut self) -> DeployState {
         self.sim.ok(Command::Deploy(DeployCommand::Rollback {
             env: self.env(),
@@ -75,7 +84,7 @@ fn holding(release: u32, paths: &[&str]) -> (u32, Vec<String>) {
 #[test]
 fn deploy_adopts_data_and_rollbacks_and_failures_keep_it() {
     let mut fixture = Fixture::with_data(2, 1, &[database(), uploads()]);
-    fixture.suggests("no volume holds /app/db.sqlite, /app/files");
+    fixture.assert_reason("no volume holds /app/db.sqlite, /app/files");
     let old = fixture.ready()[0].1;
     let node = fixture.sim.state.instances[&old].node;
 
@@ -152,9 +161,9 @@ fn data_that_cannot_be_adopted_stops_a_deploy_and_no_rollback() {
     assert_rejected!(fixture.ship(web("3", 2), &[]), Rejection::Data(DataRefusal::CannotAdopt { .. }));
 
     assert_eq!(fixture.roll_back(), DeployState::Succeeded);
-    fixture.suggests("holdfast layers copy-out");
+    fixture.assert_reason("holdfast layers copy-out");
     assert_eq!(fixture.ship(web("3", 2), &["/app/db.sqlite"]), Ok(DeployState::Succeeded));
-    assert_eq!(fixture.explained(), "");
+    assert_eq!(fixture.reasons(), "");
 }
 
 #[test]
@@ -190,7 +199,7 @@ fn lost_host_holds_up_a_database_and_no_uploads() {
 
         assert_eq!(fixture.running.len(), ready_count, "{}", fixture.explained());
         if ready_count > 0 {
-            fixture.suggests("the files in /app/files stayed in volume web-files");
+            fixture.assert_reason("the files in /app/files stayed in volume web-files");
             fixture.sim.machine(node).up = true;
             fixture.seconds(80);
             assert_eq!(fixture.adopted(), [holding(2, &["/app/files"])], "{}", fixture.explained());
