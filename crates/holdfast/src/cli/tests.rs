@@ -42,6 +42,7 @@ const SAMPLES: &[&str] = &[
     "apply -f a.yaml -f b.yaml --publish 80 --profile dev --env-file e --folder ..",
     "apply -f shop.toml --plan --yes",
     "deploy --image r/shop:1 --yes",
+    "pull db",
     "status",
     "explain web",
     "ps --all",

@@ -324,7 +324,7 @@ pub enum Daily {
     ///
     /// The layer of an instance that was replaced or stopped is kept for 48 hours, unless its machine is short of room.
     #[command(add = Uses::READ | Uses::ENV)]
-    #[command(add = Listing::new(Group::AddressesAndData, 65))]
+    #[command(add = Listing::new(Group::AddressesAndData, 62))]
     Layers(OptionalVerb<layers::LayersVerb>),
     /// Move your app to another machine with its data, or show its moves
     ///

@@ -61,7 +61,7 @@ fn failed_healthcheck_of_one_image_leaves_the_rest_serving() {
     );
     // The deadline is shorter than Docker's interval.
     let applied = platform.apply(&manifest).expect("holdfast starts").success();
-    assert_wording!("volume of an image without a mount", line_with(&applied.stderr, " /data "));
+    assert_wording!("volume of an image without a mount", line_with(&applied.stderr, "+ volume"));
     let serves = || {
         get_blocking(&Target::plain(port), "/hello", Duration::from_secs(3))
             .ok()

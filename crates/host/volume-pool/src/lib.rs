@@ -53,8 +53,7 @@ pub use guest_mark::{GUEST_OWNER, is_marked, mark};
 pub use incoming::{Incoming, Original};
 pub use layout::{Image, RoundId, Snapshot};
 pub use outgoing::{Outgoing, RoundImage};
-pub use points::{PointPart, RemovablePoints};
-pub use pool::{Pool, cut_power, release};
+pub use pool::{PointPart, Pool, RemovablePoints, cut_power, release};
 pub use scratch::{Lifetime, Scratch, ScratchUsage};
 pub use snapshots::SnapshotStats;
 

@@ -15,15 +15,15 @@ use crate::{
     error::{Context, Error, if_exists},
     layout::{Entry, Snapshot},
     limits,
-    pool::Pool,
+    pool::{PointPart, Pool, RemovablePoints},
     reservations::{Reservation, is_clean},
     snapshots::SnapshotStats,
     sys,
     wal_files::Segments,
 };
-use holdfast_types::{ByteSize, EnvId, Timestamp, VolumeId};
+use holdfast_types::{ByteSize, VolumeId};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs,
     os::unix::fs::MetadataExt,
     path::Path,
@@ -32,23 +32,6 @@ use std::{
 
 /// The bytes of a volume that are written again before the pool looks whether that was enough.
 const REWRITE_STEP: ByteSize = ByteSize::from_mib(128);
-
-/// A snapshot that is a part of a point: its volume and its number.
-pub type PointPart = (VolumeId, u32);
-/// The points that the pool may remove, oldest first.
-pub type RemovablePoints = BTreeMap<(Timestamp, EnvId), Vec<PointPart>>;
-
-/// What a pool knows of its points.
-#[derive(Debug, Default)]
-pub(crate) struct Points {
-    removable: RemovablePoints,
-    /// The volumes that have or had points, and have not been written again since.
-    volumes: BTreeSet<VolumeId>,
-    /// A point was removed, and the pool's owner has not learnt of that yet.
-    has_removed: bool,
-    /// The last answer of [`Pool::held_by_points`].
-    held: Option<(Instant, u64)>,
-}
 
 impl Pool {
     /// Takes the snapshots of a point while all their volumes are frozen. They are frozen in this order.

@@ -7,10 +7,9 @@ use crate::{
     layout::{Entry, GROWN_IMAGE, Image, Layout},
     ledger::Ledger,
     loop_device::{self, LoopDevice, Role},
-    points::Points,
     sys,
 };
-use holdfast_types::VolumeId;
+use holdfast_types::{EnvId, Timestamp, VolumeId};
 use parking_lot::{Condvar, Mutex};
 use rustix::{
     fs::{FallocateFlags, IFlags},
@@ -57,6 +56,23 @@ impl Drop for ImageLock<'_> {
         self.0.locked.lock().remove(&self.1);
         self.0.unlocked.notify_all();
     }
+}
+
+/// A snapshot that is a part of a point: its volume and its number.
+pub type PointPart = (VolumeId, u32);
+/// The points that the pool may remove, oldest first.
+pub type RemovablePoints = BTreeMap<(Timestamp, EnvId), Vec<PointPart>>;
+
+/// What a pool knows of its points.
+#[derive(Debug, Default)]
+pub(crate) struct Points {
+    pub(crate) removable: RemovablePoints,
+    /// The volumes that have or had points, and have not been written again since.
+    pub(crate) volumes: BTreeSet<VolumeId>,
+    /// A point was removed, and the pool's owner has not learnt of that yet.
+    pub(crate) has_removed: bool,
+    /// The last answer of `Pool::held_by_points`.
+    pub(crate) held: Option<(std::time::Instant, u64)>,
 }
 
 impl Pool {

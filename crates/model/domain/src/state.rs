@@ -12,6 +12,7 @@
 //! - a name, a host, a port and a request id are each held by one owner at most.
 //! - a generation counts the event that last changed the plan, so it never falls: see [`PlanHistory`].
 
+pub use crate::adopted_data::EnvData;
 pub use crate::apps::state::App;
 pub use crate::certificates::Certificates;
 pub use crate::cluster::adoption::{AdoptedLog, ForeignReason, PlanHistory, PlanOrigin};

@@ -125,7 +125,7 @@ pub enum Obstacle {
     #[error("the process runs on several hosts, and a volume is on one. Scale it to 1")]
     SeveralHosts,
     #[error(
-        "it cannot pass between a container and a microVM. Run holdfast volumes adopt before you change the runtime"
+        "it cannot pass between a container and a microVM. Before you change the runtime, run: holdfast volumes adopt"
     )]
     OtherRuntime,
     #[error("the manifest mounts {0} inside it. Mount a volume at the whole directory")]

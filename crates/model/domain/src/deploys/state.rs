@@ -149,7 +149,7 @@ pub struct Environment {
     /// For each volume name: the release of the last apply or rollback that had it.
     pub volume_releases: BTreeMap<Name, ReleaseId>,
     /// What its processes have written outside of the volumes that its manifests declare.
-    pub data: Arc<crate::adopted_data::EnvData>,
+    pub data: Arc<crate::state::EnvData>,
     /// The project that it was last deployed from; none if no apply has named one.
     pub project: Option<holdfast_types::project::ProjectId>,
     /// Who has changed it lately, and who has applied a file since.

@@ -258,7 +258,11 @@ fn path_change_restarts_process_but_size_or_policy_do_not() {
     next.volumes[0].backup = None;
     fixture.deploy(next.clone());
     let planned = fixture.plan(fixture.home).volumes[&fixture.data].clone();
-    assert_eq!((planned.writer, planned.size, planned.backup), (writer, mib(128), None));
+    assert_eq!((planned.writer, planned.size), (writer, mib(128)));
+    assert!(
+        planned.backup.is_some() && planned.backup != database().volumes[0].backup,
+        "the store's default"
+    );
     next.volumes[0].path = Some("/var/data".into());
     fixture.deploy(next);
     assert!(fixture.sim.state.writer(fixture.data).is_some_and(|new| Some(new) != writer));

@@ -137,15 +137,19 @@ pub struct BackupPolicy {
     pub keep: u32,
     /// For how many hours the last scheduled backup of each is kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u32")]
     pub keep_hourly: Option<u32>,
     /// For how many days the last scheduled backup of each is kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u32")]
     pub keep_daily: Option<u32>,
     /// The same for weeks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u32")]
     pub keep_weekly: Option<u32>,
     /// The same for months.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u32")]
     pub keep_monthly: Option<u32>,
     /// Between two verifications; absent means `every`, but at least six hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -744,10 +744,10 @@ async fn request_hash_does_not_leak_store_secrets() {
     let mut hashes = Vec::new();
     for text in ["one", "other"] {
         let store = json!({ "password": text, "skip_check": true, "credentials": { "AWS_ACCESS_KEY_ID": text, "AWS_SECRET_ACCESS_KEY": text } });
-        fixture.set_store(store.clone()).await.expect("set");
-        let of_set = hash();
         fixture.act("/v1/orgs/main/backup-store/replace", json!({ "store": store })).await;
-        hashes.push((of_set, hash()));
+        let of_replace = hash();
+        fixture.set_store(store).await.expect("set");
+        hashes.push((of_replace, hash()));
     }
     assert_eq!(hashes[0], hashes[1]);
 }

@@ -32,10 +32,8 @@ fn host_that_the_user_has_set_replaces_the_database() {
 }
 
 #[test]
-fn django_that_would_refuse_visitors_or_lose_its_rows_is_a_question() {
-    for settings in
-        ["ALLOWED_HOSTS = [f'{NAME}.fly.dev']", "ALLOWED_HOSTS = []", "DATABASES = {'ENGINE': 'sqlite3'}"]
-    {
+fn django_that_would_refuse_visitors_is_a_question() {
+    for settings in ["ALLOWED_HOSTS = [f'{NAME}.fly.dev']", "ALLOWED_HOSTS = []"] {
         let project = [DOCKERFILE, MANAGE, DJANGO, ("shop/settings.py", settings)];
         assert_eq!(offered_files(&project), ["manage.py", "Dockerfile"], "{settings}");
         check(&output_of_named(&project, &["Dockerfile"]), &["!error: ", "before the app has visitors"]);

@@ -82,7 +82,11 @@ impl State {
             return true;
         }
         let successor = volume.replaced_by.and_then(|id| self.volumes.get(id));
-        let has_successor = successor.is_some_and(|successor| successor.desired != DesiredVolume::Deleted);
+        // One that snapshots keep outlives the volumes of later moves.
+        let is_outliving = self.lasting_snapshots(volume) > 0
+            && self.volumes.named(volume.env, &volume.name, volume.replica).is_some();
+        let has_successor =
+            is_outliving || successor.is_some_and(|successor| successor.desired != DesiredVolume::Deleted);
         let is_moved = matches!(volume.move_check, Some(MoveCheck::Pending | MoveCheck::Matched));
         has_successor && (is_moved || volume.is_former_primary())
     }

@@ -237,9 +237,21 @@ async fn warns_of_data_outside_volumes_and_refuses_split_data() {
             api.owner().plan(&name("main"), &stack(POSTGRES, data("db", path))).await.expect("planned");
         assert_eq!(loses_data(&plan.warnings, "db").is_some(), is_lost, "{path}: {:?}", plan.warnings);
     }
+
+    // Beside the volume of the manifest, the `VOLUME` gets one of its own, unless the user lets its files go.
     let mut beside = stack(POSTGRES, data("db", "/data"));
-    beside.allow_ephemeral.insert("/var/lib/postgresql".to_owned());
-    api.write(routes::APPLY, MAIN_ORG, &beside).await.expect("applied");
+    for (is_adopted, accepted) in [(true, None), (false, Some("/var/lib/postgresql".to_owned()))] {
+        beside.allow_ephemeral.extend(accepted);
+        let plan = api.owner().plan(&name("main"), &beside).await.expect("planned");
+        assert_eq!(plan.changes.iter().any(|change| change.path.contains("db-postgresql")), is_adopted);
+        assert!(plan.uncovered.is_empty() && loses_data(&plan.warnings, "db").is_none(), "{plan:?}");
+    }
+
+    let mut inside = stack(POSTGRES, data("db", "/data"));
+    inside.manifest.volumes[0].path = Some("/var/lib/postgresql/data".to_owned());
+    inside.manifest.volumes[0].name = name("inside");
+    inside.start_empty.insert(name("inside"));
+    api.write(routes::APPLY, MAIN_ORG, &inside).await.expect("applied");
     let scale = ScaleRequest { process: name("db"), replicas: 2, others: Default::default() };
     assert_eq!(code(api.write(routes::SCALE, SHOP_PROD, &scale).await), Code::Conflict);
     let notes = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status").notes;
@@ -247,5 +259,5 @@ async fn warns_of_data_outside_volumes_and_refuses_split_data() {
     assert!(loses_data(&notes, "db").is_some_and(|note| note.contains("/var/lib/postgresql ")), "{notes:?}");
     let deployed = api.write(routes::DEPLOY, SHOP_PROD, &deploy(POSTGRES, Some("web"))).await;
     let warnings = deployed.expect("deployed").result.warnings;
-    assert!(loses_data(&warnings, "web").is_some() && loses_data(&warnings, "db").is_none(), "{warnings:?}");
+    assert!(loses_data(&warnings, "web").is_none() && loses_data(&warnings, "db").is_none(), "{warnings:?}");
 }
