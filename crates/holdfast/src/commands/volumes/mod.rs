@@ -196,6 +196,12 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
         VolumesVerb::Detach(volume) => {
             let target = volume.resolve(context).await?;
             let done = context.write(routes::VOLUME_DETACH, &target.path(), &()).await?;
+            let result = &done.receipt.result;
+            if result.deploy.is_some()
+                && done.receipt.events.iter().any(|event| event.kind == "data.adoption_undone")
+            {
+                context.form.note(&output::sentence(result.summary.as_deref().unwrap_or_default()));
+            }
             write_progress::finish(context, Some(&target.env), done).await
         }
 

@@ -78,6 +78,8 @@ impl AgentState {
 
             self.changed_layers.instances.lock().remove(&id);
             let began = Instant::now();
+            let adopted_dirs = status.lock().adopted_dirs.clone();
+            self.shared.mirror_files(id, &planned.spec, &adopted_dirs);
             let data = self.shared.report_data(id, &planned.spec);
             searches.insert(id, Search { began, took: began.elapsed() });
 

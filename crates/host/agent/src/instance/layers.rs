@@ -39,6 +39,15 @@ impl Subsystems {
         Some(data)
     }
 
+    /// Brings the single files in the adopted volumes of a running container up to date. Blocks.
+    pub(crate) fn mirror_files(&self, id: InstanceId, spec: &InstanceSpec, volumes: &[Bind]) {
+        let Some(image) = self.images.cached(&spec.image.digest) else { return };
+        let adoptions = Adoptions { paths: &self.paths.instance(id), spec, image: &image, volumes };
+        if let Err(error) = adoptions.mirror() {
+            tracing::warn!(instance = %id, %error, "some of its data is only in its layer");
+        }
+    }
+
     /// Mounts the layers that fill these volumes. They can be read while the second value exists.
     pub(super) async fn mount_sources(
         self: &Arc<Self>,

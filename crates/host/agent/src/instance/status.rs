@@ -1,6 +1,6 @@
 //! The status of running instances, which is reported with the lease.
 
-use crate::runtime::Usage;
+use crate::runtime::{Usage, bind_mounts::Bind};
 use holdfast_agent_host::cgroup::MemoryNeed;
 use holdfast_types::{
     ByteSize, EnvId, HostPattern, InstanceNote, InstanceUsage, Name, NoteKind,
@@ -29,6 +29,8 @@ const IDLE_USAGE_AGE_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct InstanceStatus {
     pub(crate) is_running: bool,
+    /// The adopted volumes of its running container.
+    pub(crate) adopted_dirs: Vec<Bind>,
     /// Processes that the kernel killed at the memory limit while the instance went on.
     pub(crate) oom_kills: u64,
     /// Until when the last of them is recent. After a restart of the agent, all count as new.

@@ -164,6 +164,8 @@ impl Supervisor {
             };
 
             self.mark_running(self.shared.runtime.start_notes(self.id));
+            let adopted_dirs = active.volumes.as_ref().map(Attachment::adopted_dirs);
+            self.status.lock().adopted_dirs = adopted_dirs.unwrap_or_default();
             let began = Instant::now();
             match Box::pin(self.watch(&spec, &active, is_adopted)).await {
                 // The instance still runs. The next iteration decides whether the new goal stops it.

@@ -74,7 +74,7 @@ pub(super) fn find_data(
     Some(layer.find_data(|| open_image(paths, image?).ok(), &mounts(spec)))
 }
 
-/// A container that is being created or has ended, with the volumes that it may write.
+/// A container, with the volumes that it may write.
 pub(crate) struct Adoptions<'a> {
     pub(crate) paths: &'a InstancePaths,
     pub(crate) spec: &'a InstanceSpec,
@@ -98,17 +98,40 @@ impl Adoptions<'_> {
         Ok(())
     }
 
-    /// Copies into an adopted volume what `sources` have for it, and then what the container's own layer has.
-    fn transfer(&self, adopted: &Adopted, volume: &Folder, sources: &[PathBuf]) -> io::Result<()> {
+    /// Calls `copy` with a transfer into an adopted volume, and with the container's own layer.
+    fn with_transfer(
+        &self,
+        adopted: &Adopted,
+        volume: &Folder,
+        copy: impl FnOnce(&Transfer<'_>, &Layer) -> io::Result<()>,
+    ) -> io::Result<()> {
         // Which large id a layer has meant is not stored. It is nearly always that of the app's user, who owns the volume.
         let owner = volume.file().metadata()?.uid();
         let id_inside = move |id| id_ranges::id_inside(id).unwrap_or(owner);
         let image = open_image(self.paths, self.image)?;
-        let transfer = Transfer { adopted, volume, image: &image, id_inside: &id_inside };
+        copy(
+            &Transfer { adopted, volume, image: &image, id_inside: &id_inside },
+            &Layer::open(&self.paths.disk)?,
+        )
+    }
 
+    /// Copies into an adopted volume what `sources` have for it, and then what the container's own layer has.
+    fn transfer(&self, adopted: &Adopted, volume: &Folder, sources: &[PathBuf]) -> io::Result<()> {
         let layers = sources.iter().map(|dir| Layer::open(dir)).collect::<io::Result<Vec<_>>>()?;
-        transfer.fill(&layers)?;
-        transfer.collect(&Layer::open(&self.paths.disk)?)
+        self.with_transfer(adopted, volume, |transfer, own| {
+            transfer.fill(&layers)?;
+            transfer.collect(own)
+        })
+    }
+
+    /// Copies to the adopted volumes the files that the running program has renamed over their links. Blocks.
+    pub(crate) fn mirror(&self) -> Result<(), StartError> {
+        self.each(|_, adopted, volume| {
+            if adopted.files.is_empty() {
+                return Ok(());
+            }
+            self.with_transfer(adopted, volume, |transfer, own| transfer.mirror(own))
+        })
     }
 
     /// Fills the adopted volumes, and prepares the layer for a run. The root is not mounted yet. Blocks.

@@ -102,6 +102,7 @@ impl Guest {
             let usage = self.scratch.space().used;
             let began = Instant::now();
             if (usage != searched_usage || round == SCAN_ROUNDS) && began >= next_search {
+                let _retried_with_the_next_search = layer::mirror(started.app);
                 let data = layer::find_data(started.app);
                 *lock(&self.data) = Some(data);
                 searched_usage = usage;

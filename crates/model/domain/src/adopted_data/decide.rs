@@ -1,7 +1,7 @@
 //! Decisions about data outside of volumes.
 
 pub(crate) use super::choice::Adopter;
-use super::{DataChange, DataCommand, DataEvent, DataRefusal};
+use super::{AdoptedVolume, DataChange, DataCommand, DataEvent, DataRefusal};
 use crate::{
     decide::{Command, Context, Decision, Rejection, applied, at_most, conflict, dispatch, done, missing},
     deploys::{DeployCommand, decide::check_process},
@@ -16,6 +16,7 @@ use holdfast_types::{
     EnvId, Name,
     layer::{DataKind, listed},
     manifest::Volume,
+    shell::quoted,
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -33,6 +34,7 @@ pub(crate) fn decide(state: &State, command: &DataCommand, context: &Context) ->
             adopt(state, *env, process.as_ref(), rooms, ports, context)
         }
         DataCommand::Undo { env, volume, ports } => undo(state, *env, volume, ports, context),
+        DataCommand::Redo { env, volume, ports } => redo(state, *env, volume, ports, context),
         DataCommand::Keep { env, process, rooms } => {
             let release = target(state, *env)?;
             check_process(Some(&release.manifest), process)?;
@@ -243,13 +245,48 @@ fn undo(
         }
     }
 
+    let AdoptedVolume { process, data, .. } = adopted;
     let summary = format!(
-        "{} goes on without volume {name}, which keeps its data; {} is disposable from now on",
-        adopted.process, adopted.data
+        "{process} goes on without volume {name}, which keeps its data; {data} is disposable from now on. The way back \
+         is: holdfast volumes attach {name} --process {process} --path {}",
+        quoted(&data.paths()[0])
     );
     let after = applied(state, &events, context);
-    Ok(with_restart(&after, env, &adopted.process, done(events, summary), ports, context)?
-        .with_env(record.app, env))
+    Ok(with_restart(&after, env, process, done(events, summary), ports, context)?.with_env(record.app, env))
+}
+
+/// Gives a process the volume of an undone adoption again. What it has written since stays in its kept layer.
+fn redo(
+    state: &State,
+    env: EnvId,
+    name: &Name,
+    ports: &Ports,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let record = find_env(state, env)?;
+    let undone = record.data.undone.iter().find(|undone| undone.volume.name == *name);
+    let undone = undone.ok_or_else(|| missing(format!("an adopted volume {name}")))?;
+    let process = &undone.process;
+    if !undone.volume.is_shared() && state.scale_of(record).get(process).is_some_and(|count| *count > 1) {
+        return Err(
+            DataRefusal::WouldSplit { process: process.clone(), data: undone.data.to_string() }.into()
+        );
+    }
+
+    let adopted =
+        AdoptedVolume { sources: Vec::new(), unfilled: None, is_left_behind: false, ..undone.clone() };
+    let events = vec![event(env, DataChange::Adopted(Box::new(adopted)))];
+    let after = applied(state, &events, context);
+    if target(&after, env)?.declared_volume(name).is_none() {
+        return Err(conflict(
+            undone.data.to_string(),
+            "otherwise declared in the manifest",
+            "get this volume",
+        ));
+    }
+
+    let summary = describe_adoptions(&events).join("; ");
+    Ok(with_restart(&after, env, process, done(events, summary), ports, context)?.with_env(record.app, env))
 }
 
 /// Gives up the instances of a process on an offline node, and frees it of the uploads there.

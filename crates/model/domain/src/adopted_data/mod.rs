@@ -90,6 +90,8 @@ pub enum DataCommand {
     Adopt { env: EnvId, process: Option<Name>, rooms: Rooms, ports: Ports },
     /// Restarts a process without an adopted volume.
     Undo { env: EnvId, volume: Name, ports: Ports },
+    /// Restarts a process with the volume of an adoption that was undone.
+    Redo { env: EnvId, volume: Name, ports: Ports },
 
     // From the rollout planner.
     /// Adopts the data of a process whose instance is about to be replaced, or has ended.
@@ -111,6 +113,11 @@ pub enum DataRefusal {
     #[error("{process} has a database in {data}, and more instances would each get an empty one")]
     WouldSplit { process: Name, data: String },
     #[error(
+        "volume {volume} keeps {data} of {process}, and a second instance would start without that data. Keep one \
+         instance. If {process} can do without it, first run: holdfast volumes detach {volume}"
+    )]
+    WouldSplitAdopted { process: Name, volume: Name, data: String },
+    #[error(
         "{process} has data outside a volume, in {data}, which a move would leave behind; first run: holdfast volumes adopt \
          {process}"
     )]
@@ -120,7 +127,10 @@ pub enum DataRefusal {
 /// Why data cannot be adopted, with the way on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
-    #[error("only one instance could have it. Scale the process to 1")]
+    #[error(
+        "only one instance could have it. Scale the process to 1: that instance keeps its data, and holdfast layers has \
+         that of the others for 48 hours"
+    )]
     SeveralInstances,
     #[error("the process runs on several hosts, and a volume is on one. Scale it to 1")]
     SeveralHosts,

@@ -18,7 +18,7 @@ use std::{
     sync::Arc,
 };
 
-/// The ended instances of one environment whose data is remembered.
+/// The ended instances, and the undone adoptions, that one environment remembers.
 const ENDED_MAX: usize = 32;
 
 /// The data of one environment that no manifest has given a volume.
@@ -27,6 +27,9 @@ pub struct EnvData {
     /// Oldest first.
     #[serde(with = "crate::codec::as_text")]
     pub adopted: Vec<AdoptedVolume>,
+    /// The adoptions that were undone, and can be made again with their volumes.
+    #[serde(with = "crate::codec::as_text")]
+    pub undone: Vec<AdoptedVolume>,
     /// What instances have in their layers, and no volume is going to get.
     pub found: BTreeMap<InstanceId, FoundData>,
     /// The paths whose loss a user has accepted.
@@ -47,14 +50,22 @@ pub struct FoundData {
 impl EnvData {
     /// Adds the adopted volumes and the disposable paths to a manifest. `release` is its number, unless it is a new one.
     pub fn complete(&self, manifest: &mut Manifest, release: Option<u32>) {
+        // Beside a declared volume, the manifest has said which tasks get the volumes of a process.
+        let with_declared: BTreeSet<Name> =
+            manifest.volumes.iter().filter_map(|volume| volume.process.clone()).collect();
+
         for adopted in &self.adopted {
             let is_own_choice =
                 adopted.declared_by.is_some_and(|first| release.is_none_or(|number| number >= first));
             if adopted.is_left_behind || is_own_choice {
                 continue;
             }
-            if let Some(volume) = volume_in(manifest, adopted) {
-                manifest.volumes.push(volume);
+            let Some(volume) = volume_in(manifest, adopted) else { continue };
+            manifest.volumes.push(volume);
+
+            // A migration would otherwise change an empty database of its own.
+            if adopted.data.kind != DataKind::Uploads && !with_declared.contains(&adopted.process) {
+                manifest.lend_to_deploy_tasks(&adopted.process);
             }
         }
         for process in manifest.processes.values_mut().filter(|process| process.database.is_none()) {
@@ -66,6 +77,9 @@ impl EnvData {
     pub fn change(&mut self, change: &DataChange) {
         match change {
             DataChange::Adopted(adopted) => {
+                for undone in self.undone.extract_if(.., |undone| undone.volume.name == adopted.volume.name) {
+                    self.disposable.retain(|path| !undone.data.paths().contains(path));
+                }
                 self.adopted.push(AdoptedVolume::clone(adopted));
                 for source in &adopted.sources {
                     if let Some(found) = self.found.get(source).cloned() {
@@ -76,7 +90,9 @@ impl EnvData {
             DataChange::Undone(name) => {
                 for undone in self.adopted.extract_if(.., |adopted| adopted.volume.name == *name) {
                     self.disposable.extend(undone.data.paths());
+                    self.undone.push(undone);
                 }
+                self.undone.drain(..self.undone.len().saturating_sub(ENDED_MAX));
             }
             DataChange::Disposable(paths) => self.disposable.extend(paths.iter().cloned()),
             DataChange::LeftBehind(name) | DataChange::Returned(name) => {
@@ -92,9 +108,17 @@ impl EnvData {
         self.adopted.iter().find(|adopted| adopted.volume.name == *name)
     }
 
+    /// The undone adoption that gave a process this volume for this path.
+    pub fn undone_at(&self, name: &Name, process: &Name, path: &str) -> Option<&AdoptedVolume> {
+        self.undone.iter().find(|undone| {
+            let has_path = undone.data.paths().iter().any(|own| own == path);
+            undone.volume.name == *name && undone.process == *process && has_path
+        })
+    }
+
     /// Follows the volumes of two names when those are exchanged.
     pub(crate) fn exchange_names(&mut self, one: &Name, other: &Name) {
-        for name in self.adopted.iter_mut().map(|adopted| &mut adopted.volume.name) {
+        for name in self.adopted.iter_mut().chain(&mut self.undone).map(|adopted| &mut adopted.volume.name) {
             if name == one {
                 *name = other.clone();
             } else if name == other {
@@ -262,6 +286,9 @@ impl State {
         manifest.volumes.clone_from(&declared.volumes);
         for (name, process) in &mut manifest.processes {
             process.disposable.clone_from(&declared.processes[name].disposable);
+        }
+        for (name, task) in &mut manifest.tasks {
+            task.volumes_from.clone_from(&declared.tasks[name].volumes_from);
         }
         env.data.complete(&mut manifest, Some(release.number));
 

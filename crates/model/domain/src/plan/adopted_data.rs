@@ -18,6 +18,7 @@ use holdfast_types::{
     EnvHealth, InstanceId, Name,
     env_fault::{EnvFault, Symptom},
     layer::{LAYER_KEPT, listed},
+    shell::quoted,
 };
 
 impl Pass<'_, '_> {
@@ -159,9 +160,9 @@ impl Inventory<'_> {
             let data = listed(&holder.data);
             if let Some(ended) = holder.found.ended {
                 let detail = format!(
-                    "an earlier instance had {data}. Its layer is kept until {}; copy from it with holdfast layers copy-out {}:PATH DIR",
+                    "an earlier instance had {data}. Its layer is kept until {}; copy from it with holdfast layers copy-out {} DIR",
                     ended.plus(LAYER_KEPT),
-                    holder.id
+                    quoted(&format!("{}:{}", holder.id, holder.data[0].paths()[0]))
                 );
                 lines.push(self.data_line(EnvHealth::Healthy, process, Symptom::FilesLeftBehind, detail));
             } else if !self.state.is_reachable(holder.found.node) {

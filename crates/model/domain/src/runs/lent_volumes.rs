@@ -88,8 +88,8 @@ impl<'a> Loan<'a> {
 
         let mut blockers = self.lender.blockers(state)?;
         blockers.extend(self.sharer().blockers(state)?);
-        // Older instances that have no volumes are not in the way, and keep serving.
-        blockers.retain(|id| state.has_volumes(*id));
+        // Older instances that have no volumes are not in the way, and keep serving, unless their layers fill one.
+        blockers.retain(|id| state.has_volumes(*id) || state.fills_volume_of(*id, env, process));
         blockers.sort();
         blockers.dedup();
 

@@ -1,7 +1,7 @@
 //! Checks of `[[volumes]]`.
 
 use super::{
-    BackupPolicy, Manifest, Process, Runtime, ValidationError, Volume,
+    BackupPolicy, Manifest, Process, Runtime, ValidationError, Volume, When,
     check::{Errors, invalid},
 };
 use crate::{ByteSize, DurationMs, Name, limits};
@@ -132,6 +132,25 @@ impl Manifest {
                 invalid(path, format!("{} is renamed from {old} too; remove one of the two", other.name))
             }
             None => Ok(()),
+        }
+    }
+
+    /// Gives the volumes of a process to each task of a deploy that has its image and can borrow them, as `like` does.
+    pub fn lend_to_deploy_tasks(&mut self, holder: &Name) {
+        let image = self.processes.get(holder).map(|process| self.reference_of(process));
+        let mut borrowers = Vec::new();
+        for (name, task) in &self.tasks {
+            if task.when == Some(When::Deploy)
+                && task.volumes_from.is_none()
+                && image == Some(self.reference_of(&task.process))
+                && self.borrowing_problem(name, &task.process, holder).is_none()
+            {
+                borrowers.push(name.clone());
+            }
+        }
+
+        for (_, task) in self.tasks.iter_mut().filter(|(name, _)| borrowers.contains(name)) {
+            task.volumes_from = Some(holder.clone());
         }
     }
 

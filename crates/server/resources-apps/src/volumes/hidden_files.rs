@@ -57,13 +57,17 @@ fn image_changes(state: &State, env: EnvId, manifest: &Manifest, images: &Pins) 
     let Some(current) = state.envs.get(&env).and_then(|env| manifest_diff::target(state, env)) else {
         return Vec::new();
     };
+    let shows_image =
+        |name| state.envs[&env].data.of_volume(name).is_some_and(|adopted| adopted.declared_by.is_none());
+
     let mut changes = Vec::new();
     for process in manifest.processes.keys().filter(|name| current.manifest.processes.contains_key(*name)) {
         let old = current.images.of(process);
         let new = images.of(process);
         let existing = manifest
             .mounts_of(process)
-            .filter(|(volume, _)| state.volumes.named(env, &volume.name, 0).is_some());
+            .filter(|(volume, _)| state.volumes.named(env, &volume.name, 0).is_some())
+            .filter(|(volume, _)| !shows_image(&volume.name));
         let paths: Vec<String> = existing.map(|(_, path)| path.to_owned()).collect();
         if old.digest != new.digest && !paths.is_empty() && manifest.processes[process].database.is_none() {
             changes.push(ImageChange { process: process.clone(), old: old.clone(), new: new.clone(), paths });

@@ -25,6 +25,7 @@ use holdfast_api::{
 };
 use holdfast_domain::{
     Command, State,
+    adopted_data::DataCommand,
     state::Release,
     volumes::{Rooms, Volume, VolumeCommand},
 };
@@ -202,7 +203,7 @@ pub(crate) async fn request(write: Write<VolumeTaskRequest>, volume: VolumeRef) 
     Ok(Command::Volume(VolumeCommand::Request { volume: volume.id, task: write.body.task }))
 }
 
-/// `POST …/volumes/{volume}/attach`: deploys the current manifest with an entry for the volume.
+/// `POST …/volumes/{volume}/attach`: deploys the current manifest with an entry for the volume, or adopts it again.
 pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef) -> Result<Command> {
     let state = &write.state;
     let VolumeRef { env, id, record } = volume;
@@ -214,6 +215,12 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
     let mut manifest = release.declared().clone();
     if !manifest.processes.contains_key(&process) {
         return Err(refused(Code::NoSuchProcess, format!("no process {process} in this environment")));
+    }
+
+    let is_declared = manifest.volumes.iter().any(|declared| declared.name == *name);
+    if !is_declared && env.record.data.undone_at(name, &process, &path).is_some() {
+        let ports = crate::routes::ports::now(&write.http);
+        return Ok(Command::Data(DataCommand::Redo { env: env.id, volume: name.clone(), ports }));
     }
 
     if let Some(declared) = manifest.volumes.iter().find(|declared| declared.name == *name) {
@@ -252,11 +259,7 @@ pub(crate) async fn detach(write: Write, volume: VolumeName) -> Result<Command> 
     let is_declared = release.declared().volumes.iter().any(|declared| declared.name == name);
     if !is_declared && env.record.data.of_volume(&name).is_some() {
         let ports = crate::routes::ports::now(&write.http);
-        return Ok(Command::Data(holdfast_domain::adopted_data::DataCommand::Undo {
-            env: env.id,
-            volume: name,
-            ports,
-        }));
+        return Ok(Command::Data(DataCommand::Undo { env: env.id, volume: name, ports }));
     }
 
     let manifest = without_volume(release.declared(), &name);

@@ -30,6 +30,7 @@ use std::{
 const FILLED: &str = "trusted.holdfast.filled";
 /// The name of a file until it is whole.
 const PARTIAL: &str = ".holdfast-copy";
+const BYTECODE: &str = "__pycache__";
 /// A directory of the image with more entries than this is mounted whole.
 const SPLIT_ENTRIES_MAX: usize = 256;
 /// The most mounts of one volume. Each makes every start on the host a little slower.
@@ -71,9 +72,7 @@ impl Transfer<'_> {
             return Ok(());
         }
 
-        // Instances that share the volume may start at the same time.
-        let lock = Folder::open(&self.volume.at(""))?;
-        rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
+        let _lock = self.lock()?;
         if rustix::fs::fgetxattr(self.volume, FILLED, &mut [0_u8; 0][..]).is_ok() {
             return Ok(());
         }
@@ -90,7 +89,30 @@ impl Transfer<'_> {
     /// Moves the data into the volume that has landed in the instance's own layer: a file that was renamed over its link, or
     /// written among the files of the image. Its program must not be running.
     pub fn collect(&self, own: &Layer) -> io::Result<()> {
+        let _lock = self.lock()?;
         self.copy_layer(own, Originals::Remove)
+    }
+
+    /// Copies the single files that a running program has renamed over their links, so that backups have them.
+    pub fn mirror(&self, own: &Layer) -> io::Result<()> {
+        let Some(files) = own.files(Version::Last)? else { return Ok(()) };
+        let Some(from) = files.below(&self.adopted.dir)? else { return Ok(()) };
+
+        for name in &self.adopted.files {
+            let Some(file) = from.inspect(name).filter(Metadata::is_file) else { continue };
+            let _lock = self.lock()?;
+            if self.volume.inspect(name).and_then(|copy| copy.modified().ok()) < file.modified().ok() {
+                self.copy_with_side_files(&from, name, &mut Vec::new())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps other copies into the volume waiting, such as those of the instances that share it.
+    fn lock(&self) -> io::Result<Folder> {
+        let lock = Folder::open(&self.volume.at(""))?;
+        rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
+        Ok(lock)
     }
 
     fn copy_layer(&self, layer: &Layer, originals: Originals) -> io::Result<()> {
@@ -322,6 +344,11 @@ struct Sides<'a> {
 
 impl Sides<'_> {
     fn cover(&self, mounts_left: &mut usize, depth: usize) -> io::Result<()> {
+        // Python would take the bytecode of an earlier image for a source file of the same size and time.
+        if self.image.inspect(BYTECODE).is_none() {
+            let _another_instance_is_writing_it = self.volume.remove(BYTECODE);
+        }
+
         for entry in self.image.entries()? {
             let name = entry.file_name();
             let text = name.to_string_lossy();

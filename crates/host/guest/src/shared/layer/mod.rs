@@ -172,7 +172,7 @@ impl Layer {
 
     /// Lists a directory for a user: a line for each entry, with its size in bytes and its name.
     pub fn list(&self, version: Version, path: &Path) -> io::Result<String> {
-        let dir = self.files(version)?.map_or(Ok(None), |files| files.below(path))?;
+        let dir = self.existing_files(version)?.below(path)?;
         let dir =
             dir.ok_or_else(|| io::Error::other(format!("the layer has no directory {}", path.display())))?;
 
@@ -198,8 +198,17 @@ impl Layer {
 
     /// Writes an archive of a file or a directory, for a user.
     pub fn pack(&self, version: Version, path: &Path, to: &mut dyn io::Write) -> io::Result<()> {
-        let files = self.files(version)?.ok_or_else(|| io::Error::other("the layer has no such files"))?;
+        let files = self.existing_files(version)?;
         holdfast_archive::pack(files.file(), path.strip_prefix("/").unwrap_or(path), to)
+    }
+
+    fn existing_files(&self, version: Version) -> io::Result<Folder> {
+        self.files(version)?.ok_or_else(|| {
+            io::Error::other(match version {
+                Version::Last => "the instance has never run",
+                Version::BeforeReset => "the layer has no files from before a reset",
+            })
+        })
     }
 
     fn time_of(&self, mark: &str) -> Option<SystemTime> {

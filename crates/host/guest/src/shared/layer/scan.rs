@@ -115,6 +115,7 @@ impl<F: FnOnce() -> Option<Folder>> Search<'_, F> {
             } else if kind.is_file()
                 && let Ok(metadata) = entry.metadata()
                 && metadata.len() > 0
+                && !self.mounts.contains(&entry_path)
             {
                 summary.bytes += metadata.blocks() * 512;
                 let name = file_name.to_string_lossy();

@@ -101,6 +101,20 @@ fn databases_and_uploads_are_found_wherever_they_are() {
 }
 
 #[test]
+fn file_renamed_over_its_link_is_mirrored_and_not_found_again() {
+    let fixture = Fixture::ready(&["/app/main.js"]);
+    fixture.write("/app/db.json", "[1]");
+    let adopted = Adopted { dir: "/app".into(), files: ["db.json".to_owned()].into(), shows_image: true };
+    let [volume, image] = ["volume", "image"].map(|name| Folder::open(&fixture.at(name)).expect("opened"));
+
+    let transfer = Transfer { adopted: &adopted, volume: &volume, image: &image, id_inside: &|id| id };
+    transfer.mirror(&fixture.layer()).expect("copied");
+    assert_eq!(fs::read_to_string(fixture.at("volume/db.json")).expect("read"), "[1]");
+    assert_eq!(fixture.found(), ["/app/db.json"]);
+    assert_eq!(fixture.layer().find_data(|| Some(image), &adopted.paths()), []);
+}
+
+#[test]
 fn caches_logs_and_code_are_no_data() {
     let fixture = Fixture::ready(&["/app/main.py", "/etc/nginx/nginx.conf"]);
     for path in [

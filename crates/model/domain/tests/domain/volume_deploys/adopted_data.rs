@@ -9,6 +9,7 @@ use holdfast_domain::{
 use holdfast_types::{
     image::{Pins, ResolvedImage},
     layer::{DataKind, DataPath},
+    manifest::{Process, Task, When},
 };
 
 fn web(tag: &str, replicas: u32) -> Manifest {
@@ -185,6 +186,27 @@ fn undone_adoption_is_not_repeated() {
     assert_eq!(fixture.ship(web("2", 1), &[]), Ok(DeployState::Succeeded));
     assert_eq!(fixture.adopted(), [holding(2, &[])]);
     assert!(fixture.sim.state.volumes.named(env, &name("web-files"), 0).is_some(), "it keeps its data");
+
+    fixture.sim.ok(Command::Data(DataCommand::Redo {
+        env,
+        volume: name("web-files"),
+        ports: Ports::default(),
+    }));
+    assert_eq!(fixture.finish(), DeployState::Succeeded);
+    assert_eq!(fixture.adopted(), [holding(2, &["/app/files"])]);
+    assert!(fixture.sim.state.envs[&env].data.disposable.is_empty());
+}
+
+#[test]
+fn migration_gets_the_adopted_database_after_its_instance_has_stopped() {
+    let mut fixture = Fixture::with_data(1, 1, &[database()]);
+    let mut app = web("2", 1);
+    app.tasks.insert(name("migrate"), Task { when: Some(When::Deploy), ..Task::new(Process::new(mib(64))) });
+    fixture.apply_adopting(apply_command(fixture.sim.org, app, Ports::default()), &[]).expect("accepted");
+    fixture.seconds(40);
+
+    assert!(fixture.running.values().all(|(_, spec)| spec.run.is_some()), "{}", fixture.explained());
+    assert_eq!(fixture.adopted(), [holding(2, &["/app/db.sqlite"])]);
 }
 
 #[test]
