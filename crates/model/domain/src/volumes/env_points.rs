@@ -261,11 +261,6 @@ impl State {
             return true;
         }
 
-        // The data of a first release is a copy, whose original is the way back.
-        if release.number == 1 {
-            return false;
-        }
-
         // Only the images in the cluster's own registry are known to be built from the app's source.
         let serving = self.envs.get(&deploy.env).and_then(|env| self.release_of(env.serving));
         release.manifest.workloads().any(|(name, _)| {
