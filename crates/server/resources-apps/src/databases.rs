@@ -150,7 +150,7 @@ pub(crate) async fn restore_beside(
     let images = Pins::new(&manifest, |_workload, _reference| Arc::new(server.image.clone().into()));
 
     let request = ApplyRequest::new(body.into.clone(), manifest);
-    let apply = deploy_command::derived_command(http, env.org, request, images).await?;
+    let apply = Command::Deploy(deploy_command::command(http, env.org, request, images).await);
     let no_given_secrets = Default::default();
     let prepared = secrets::with_generated(http, apply, no_given_secrets).await?;
     Ok(prepared.map(|apply| {

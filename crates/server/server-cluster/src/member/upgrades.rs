@@ -169,23 +169,24 @@ impl Cluster {
     /// program. Without the mark it would take the first new event for damage, and advise a restore.
     async fn mark_log_when_finalised(&self, core: &Core, shutdown: &CancellationToken) {
         let mut marked = 0;
-        while marked < holdfast_types::limits::EVENT_FORMAT && !shutdown.is_cancelled() {
+        loop {
+            // An upgrade may have been finalised just before the shutdown.
+            let is_last_look = shutdown.is_cancelled();
             let format = core.state().format;
-            if format <= marked {
-                shutdown.run_until_cancelled(holdfast_os::next_tick(TICK)).await;
-                continue;
+            if format > marked {
+                let dir = self.data_dir().join("log");
+                match tokio::task::spawn_blocking(move || wal::raise_version(&RealDisk, &dir, format)).await {
+                    Ok(Ok(())) => marked = format,
+                    Ok(Err(error)) => tracing::warn!(%error, "the log is not marked with its new format yet"),
+                    Err(error) => tracing::error!(%error, "marking the log with its new format failed"),
+                }
             }
 
-            let dir = self.data_dir().join("log");
-            match tokio::task::spawn_blocking(move || wal::raise_version(&RealDisk, &dir, format)).await {
-                Ok(Ok(())) => {
-                    marked = format;
-                    continue;
-                }
-                Ok(Err(error)) => tracing::warn!(%error, "the log is not marked with its new format yet"),
-                Err(error) => tracing::error!(%error, "marking the log with its new format failed"),
+            if is_last_look || marked >= holdfast_types::limits::EVENT_FORMAT {
+                return;
             }
-            shutdown.run_until_cancelled(tokio::time::sleep(MARK_RETRY)).await;
+            let pause = if format > marked { MARK_RETRY } else { TICK };
+            shutdown.run_until_cancelled(holdfast_os::next_tick(pause)).await;
         }
     }
 
