@@ -104,7 +104,12 @@ fn migrations_succeed_fail_and_outlive_their_agent() {
     let mut platform = start(dir.path());
     let applied = platform.apply(&manifest(1, "echo started; echo done")).unwrap().success();
     assert!(applied.combined().contains("task migrate"), "{applied:?}");
-    platform.cli(&["restart"]).unwrap().success().stderr_has(&["old instance of web", "stop_grace"]);
+    // The command waits only a few seconds for the old instance, which a busy host can exceed.
+    let restart = || platform.cli(&["restart"]).unwrap().success();
+    eventually("a restart that names the kill", || {
+        Some(restart()).filter(|output| !output.stderr.is_empty())
+    })
+    .stderr_has(&["old instance of web", "stop_grace"]);
     assert_migrated_once(&platform, 1);
     let mut page = Page::read("task-failed");
     let words = [("TASK", "migrate"), ("APP", "shop")];

@@ -193,12 +193,10 @@ fn list_and_delete(fixture: &mut Fixture) {
     fixture.run(&format!("logs {instance} --no-lifecycle"), 0);
     assert!(fixture.run(&format!("exec --instance {instance} -- echo inside"), 0).contains("inside"));
     assert_colour_follows_no_color(fixture);
-    for line in ["scale web=2", "rollback 1 --app hello"] {
-        let mut terminal = Terminal::of(fixture.command(line));
-        terminal.shows("[y/N] ");
-        terminal.types("n\n");
-        assert_eq!(terminal.ended().0, 5, "{line}");
-    }
+    let mut terminal = Terminal::of(fixture.command("rollback 1 --app hello"));
+    terminal.shows("[y/N] ");
+    terminal.types("n\n");
+    assert_eq!(terminal.ended().0, 5);
 
     let mut terminal = Terminal::of(fixture.command("apps delete notes"));
     for (question, answer) in

@@ -345,6 +345,9 @@ fn send_archive(to: PathBuf, pack: impl FnOnce(&mut dyn Write) -> io::Result<()>
     answer(&stream)?.into_result()
 }
 
+/// The size of the journal on a guest's scratch disk.
+const JOURNAL_BYTES: u64 = 8 << 20;
+
 /// Stores and answers samples, and tells QEMU of images that have grown.
 fn take_samples(control: TcpStream, volumes: &BTreeMap<String, PathBuf>) -> io::Result<Infallible> {
     let mut sizes = BTreeMap::new();
@@ -355,9 +358,10 @@ fn take_samples(control: TcpStream, volumes: &BTreeMap<String, PathBuf>) -> io::
         let Reply::Sample(sample) = answer(&control)? else { continue };
 
         // The host's limit would show in the guest only as errors of its disk, when it writes back. A margin is for
-        // the guest's inodes and the host's extents.
+        // the guest's inodes and journal, and the host's extents.
         let room = rustix::fs::statvfs(SCRATCH).map(|space| space.f_bavail * space.f_frsize)?;
-        let scratch_limit = (room + fs::metadata(SCRATCH)?.blocks() * 512) / 8 * 7;
+        let scratch_limit =
+            ((room + fs::metadata(SCRATCH)?.blocks() * 512) / 8 * 7).saturating_sub(JOURNAL_BYTES);
         let tick = Request::Tick { now: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(), scratch_limit };
         if let Some(control) = CONTROL.get() {
             protocol::send(&*lock(control), &tick)?;

@@ -220,7 +220,7 @@ async fn stop_is_graceful_then_forced(fixture: Fixture) {
     fixture.host.wait_output(fixture.start(&stuck).await, "up").await;
     let began = Instant::now();
     let problem = fixture.runtime.stop(stuck.id).await.expect("it did not stop cleanly");
-    assert!(problem.contains("after SIGTERM and was killed"), "{problem}");
+    assert!(problem.contains("killed at the end of its stop_grace, 500ms after SIGTERM"), "{problem}");
     assert!(began.elapsed() >= Duration::from_millis(500) && !fixture.runtime.has_processes(stuck.id));
     // What a killed app has not synced is kept. This one also goes into the background.
     let next = fixture.start(&with_volume(app("cat /data/file; sleep 1000 & sleep 0.5"))).await;

@@ -119,8 +119,12 @@ async fn greedy_instance_fills_only_its_share_and_is_named() {
     host.wait_output(other.id, "written").await;
     host.control.declare(&[&greedy.stopped(), &other]);
     host.control.wait_collected(greedy.id).await;
-    let free = || holdfast_agent_host::disk_pressure::space(&host.data()).map_or(0, |space| space.free);
-    wait_until("its space is free again", || free() > space.total * 3 / 4).await;
+    let is_kept = |lease: &Lease| lease.layers.iter().any(|layer| layer.instance == greedy.id);
+    host.control.wait_lease("its layer is kept", is_kept).await;
+
+    fill(&host.data().join("filler"));
+    host.control.leases.lock().clear();
+    host.control.wait_lease("its layer goes when the disk is short", |lease| !is_kept(lease)).await;
 }
 
 /// Appends to a file until its file system is full, and returns its length.

@@ -12,7 +12,11 @@ async fn instance_starts_serves_on_own_address_and_reports() {
     host.control.declare(&[&app.stopped()]);
     host.control.wait_collected(id).await;
     let last = host.control.seen(id).split_off(3);
-    assert_eq!(last, [Change::Stopped, Change::Collected]);
+    assert!(
+        matches!(last[0], Change::Waiting { reason: Reason::Killed, .. }),
+        "it ignores SIGTERM: {last:?}"
+    );
+    assert_eq!(last[1..], [Change::Stopped, Change::Collected]);
     assert!(!exists(&host.paths().instance(id).dir), "nothing of it is left");
     assert!(!exists(Path::new(&format!("/sys/class/net/{}", holdfast_agent_network::veth::host_end(id)))));
     assert!(fetch(&app, "/").await.is_err());
