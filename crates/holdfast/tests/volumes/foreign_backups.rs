@@ -9,7 +9,8 @@ const APP: &str = "sqlite";
 fn replace_password(cluster: &VolumeCluster, password: &str) -> Outcome {
     std::fs::write(cluster.password(), password).expect("written");
     let [store, file] = [cluster.store(), cluster.password()].map(|path| path.display().to_string());
-    let set = ["volumes", "store", "set", &store, "--password-file", &file, "--replace"];
+    let set =
+        ["volumes", "store", "set", &store, "--password-file", &file, "--replace", "--reason", "a test"];
 
     let explained = cluster.hosts.cli(&[&set[..], &["--explain", "--json"]].concat())?.executed()?.json()?;
     let mut confirmed = [&set[..], &["--confirm", text(&explained, "token")]].concat();
