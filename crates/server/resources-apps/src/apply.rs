@@ -1,14 +1,14 @@
 //! Plan and apply: what a manifest would change, and changing it.
 
 use crate::{
+    adoption,
     deploy_command::{check, check_volumes, command, existing_env, existing_env_id, route_urls},
     kept_images::{self, KeptImages},
     manifest_diff, memory_caps, microvms, previews, projects,
     routes::{self, ports},
     secrets, standbys,
     undone_changes::{self, Applier},
-    variables,
-    volumes::{self, adoption},
+    variables, volumes,
 };
 use axum::{
     extract,

@@ -1,6 +1,6 @@
 //! Checks a manifest and makes the command that deploys it, for every operation that starts a deploy.
 
-use crate::{routes::ports, volumes::adoption};
+use crate::{adoption, routes::ports};
 use holdfast_api::{ApplyRequest, Code, HIDDEN_FILE, Problem};
 use holdfast_domain::{Command, DeployCommand, Ports, State, secrets::SecretsCommand, state::Environment};
 use holdfast_server_http::{Http, Result, refused, submission};

@@ -1,5 +1,6 @@
 //! The handlers of apps and of what they use: environments, deploys, instances, secrets, routes, images and volumes.
 
+mod adoption;
 mod apply;
 mod apps;
 mod base_images;
@@ -109,7 +110,7 @@ handlers! {
     VOLUME_GROW: write(volumes::grow),
     VOLUME_ATTACH: write(volumes::attach),
     VOLUME_DETACH: write(volumes::detach),
-    ADOPT: write(volumes::adoption::adopt),
+    ADOPT: write(adoption::adopt),
     LAYERS: read(layers::list),
     VOLUME_TASK: write(volumes::request),
     VOLUME_RESTORE: guarded(volumes::restore_delete::restore),

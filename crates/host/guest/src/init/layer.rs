@@ -50,7 +50,8 @@ pub(super) fn find_data(app: &App) -> Vec<Finding> {
 /// Copies to the adopted volumes the files that the running app has renamed over their links.
 pub(super) fn mirror(app: &App) -> io::Result<()> {
     for (_, adopted, dir) in adopted_volumes(app).filter(|(_, adopted, _)| !adopted.files.is_empty()) {
-        let (volume, image) = (Folder::open(&dir)?, Folder::open(IMAGE.as_ref())?);
+        let volume = Folder::open(&dir)?;
+        let image = Folder::open(IMAGE.as_ref())?;
         Transfer { adopted, volume: &volume, image: &image, id_inside: &identity }.mirror(&open()?)?;
     }
     Ok(())

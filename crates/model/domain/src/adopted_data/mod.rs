@@ -113,11 +113,6 @@ pub enum DataRefusal {
     #[error("{process} has a database in {data}, and more instances would each get an empty one")]
     WouldSplit { process: Name, data: String },
     #[error(
-        "volume {volume} keeps {data} of {process}, and a second instance would start without that data. Keep one \
-         instance. If {process} can do without it, first run: holdfast volumes detach {volume}"
-    )]
-    WouldSplitAdopted { process: Name, volume: Name, data: String },
-    #[error(
         "{process} has data outside a volume, in {data}, which a move would leave behind; first run: holdfast volumes adopt \
          {process}"
     )]

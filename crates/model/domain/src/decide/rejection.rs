@@ -47,6 +47,11 @@ pub enum Rejection {
          per_replica = true in that volume (in a Compose file: x-holdfast: {{ per_replica: true }})"
     )]
     SplitData { process: Name, volume: Name },
+    #[error(
+        "volume {volume} keeps {data} of {process}, and a second instance would start without that data. Keep one \
+         instance. If {process} can do without it, first run: holdfast volumes detach {volume}"
+    )]
+    SplitAdoptedData { process: Name, volume: Name, data: String },
     #[error("request {0} was voided and will not run")]
     Voided(RequestId),
     #[error("request id {0} was used before with a different body; use a new id")]
@@ -138,6 +143,7 @@ impl Rejection {
             | Self::NoRoomBeside { .. }
             | Self::NoSpareHost { .. }
             | Self::SplitData { .. }
+            | Self::SplitAdoptedData { .. }
             | Self::Microvm(MicrovmRefusal::SharedVolume { .. })
             | Self::Data(_)
             | Self::Range(_)

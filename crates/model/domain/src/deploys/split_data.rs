@@ -2,7 +2,7 @@
 //!
 //! A volume with `per_replica` allows that. So does data that is split already, as version 1.1 allowed.
 
-use crate::{adopted_data::DataRefusal, decide::Rejection, feature_gates::Feature, state::State};
+use crate::{decide::Rejection, feature_gates::Feature, state::State};
 use holdfast_types::{EnvId, Name, manifest::Manifest};
 use std::collections::BTreeMap;
 
@@ -15,12 +15,11 @@ pub(super) fn check(
 ) -> Result<(), Rejection> {
     for (process, count) in counts {
         let Some(volume) = split_volume(state, env, manifest, process, *count) else { continue };
-        let (process, volume) = (process.clone(), volume.clone());
+        let process = process.clone();
+        let volume = volume.clone();
         let adopted = state.envs.get(&env).and_then(|env| env.data.of_volume(&volume));
         return Err(match adopted.filter(|adopted| adopted.declared_by.is_none()) {
-            Some(adopted) => {
-                DataRefusal::WouldSplitAdopted { process, volume, data: adopted.data.to_string() }.into()
-            }
+            Some(adopted) => Rejection::SplitAdoptedData { process, volume, data: adopted.data.to_string() },
             None => Rejection::SplitData { process, volume },
         });
     }

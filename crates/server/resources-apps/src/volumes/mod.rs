@@ -2,7 +2,6 @@
 //!
 //! Usage and room come from leases, which only the leader has. So it answers these reads too.
 
-pub(crate) mod adoption;
 pub(crate) mod agent_api;
 pub mod backup_store;
 pub(crate) mod copy;

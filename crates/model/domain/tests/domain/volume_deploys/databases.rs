@@ -284,8 +284,15 @@ fn logical_slots_make_a_deploy_restart_in_place() {
         pair.status.has_logical_slots = has_logical_slots;
         pair.seconds(1);
         pair.hosts.sim.apply(PairFixture::manifest("2")).expect("accepted");
-        pair.seconds(15);
-        assert_eq!(pair.volume().instances != [old], has_logical_slots);
+
+        let mut has_switched = false;
+        for _ in 0..15 {
+            pair.hosts.follow_points();
+            pair.seconds(1);
+            has_switched |= pair.promotion() == Some(PromotionKind::Switchover);
+        }
+        let has_restarted = pair.volume().instances.iter().any(|id| *id != old);
+        assert_eq!([has_restarted, !has_switched], [has_logical_slots; 2], "{}", pair.hosts.explained());
     }
 }
 

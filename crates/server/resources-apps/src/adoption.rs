@@ -1,29 +1,32 @@
 //! Data that apps have written outside of volumes: what a deploy does about it, and the command that adopts it.
 
-use crate::{deploy_command::existing_env_id, instances, routes::ports};
+use crate::{instances, routes::ports};
 use holdfast_api::{AdoptRequest, ApplyRequest};
 use holdfast_domain::{
     Command, Event, Feature, Rejection,
     adopted_data::{DataChange, DataCommand, DataEvent, DataRefusal, EnvData, Obstacle},
+    volumes::Rooms,
 };
 use holdfast_server_http::{Http, Result, Write, lookup::EnvironmentRef, submission::would_be_refused};
 use holdfast_types::{
     OrgId,
     image::Pins,
     layer::{DataKind, DataPath},
+    manifest::EnvLabel,
 };
 use std::collections::BTreeSet;
 
 /// `POST …/adopt`
 pub(crate) async fn adopt(write: Write<AdoptRequest>, env: EnvironmentRef) -> Result<Command> {
-    let rooms = super::rooms(&write.http);
+    let rooms = Rooms::of(&write.http.core.heartbeats().snapshot());
     let ports = ports::now(&write.http);
     Ok(Command::Data(DataCommand::Adopt { env: env.id, process: write.body.process, rooms, ports }))
 }
 
 /// Lets an apply adopt the data of the instances that it replaces, except at the paths `disposable`.
 pub(crate) fn with_adoption(http: &Http, apply: Command, disposable: BTreeSet<String>) -> Command {
-    Command::Data(DataCommand::Apply { apply: Box::new(apply), disposable, rooms: super::rooms(http) })
+    let rooms = Rooms::of(&http.core.heartbeats().snapshot());
+    Command::Data(DataCommand::Apply { apply: Box::new(apply), disposable, rooms })
 }
 
 /// Refuses a deploy that would replace an instance with data while an upgrade is not finalised. The log cannot have that data
@@ -35,7 +38,8 @@ pub(crate) fn check_before_finalising(
     images: &Pins,
 ) -> Result<()> {
     let state = http.core.state();
-    let env = existing_env_id(&state, org, request).filter(|env| !state.is_preview(*env));
+    let label = EnvLabel { app: request.manifest.app.clone(), env: request.env.clone() };
+    let env = state.env_of(org, &label).filter(|env| !state.is_preview(*env));
     let Some(env) = env.filter(|_| !state.supports(Feature::V1_2)) else { return Ok(()) };
     let Ok(draft) = state.draft(org, &request.env, &request.manifest, images, ports::now(http).edges) else {
         return Ok(());
