@@ -198,6 +198,8 @@ until_true has_upload
 say "a file that an instance of the old program has written outside of volumes is in the next one"
 check_database
 say "upgraded again and finalised; the database has all $(wc -l <expected) acknowledged rows, and was never restarted"
+cli volumes backup ipv4-files --app web
+cli volumes verify ipv4-files --app web
 confirmed cli apps delete web
 cli undelete web
 until_true serves

@@ -285,14 +285,17 @@ fn logical_slots_make_a_deploy_restart_in_place() {
         pair.seconds(1);
         pair.hosts.sim.apply(PairFixture::manifest("2")).expect("accepted");
 
-        let mut has_switched = false;
-        for _ in 0..15 {
+        let mut phases = Vec::new();
+        while phases.len() < 15 && pair.promotion().is_none() {
+            let is_following = pair.phase() == Some(StandbyPhase::Following);
+            pair.status.link = if is_following { Link::CaughtUp } else { Link::Proven };
             pair.hosts.follow_points();
             pair.seconds(1);
-            has_switched |= pair.promotion() == Some(PromotionKind::Switchover);
+            phases.push(pair.phase());
         }
+        let has_switched = pair.promotion() == Some(PromotionKind::Switchover);
         let has_restarted = pair.volume().instances.iter().any(|id| *id != old);
-        assert_eq!([has_restarted, !has_switched], [has_logical_slots; 2], "{}", pair.hosts.explained());
+        assert_eq!([has_restarted, !has_switched], [has_logical_slots; 2], "{phases:?}");
     }
 }
 
