@@ -167,7 +167,8 @@ struct PairFixture {
 
 impl PairFixture {
     fn new() -> Self {
-        let mut hosts = with_private_database();
+        let mut hosts = Fixture::new(2);
+        hosts.pools.values_mut().for_each(|pool| *pool = 8192);
         assert_eq!(hosts.deploy(Self::manifest("1")), DeployState::Succeeded, "{}", hosts.explained());
         let (primary, _) = hosts.sim.state.volumes.named(hosts.env(), &name("db"), 0).expect("it exists");
         let status = PrimaryStatus { link: Link::Proven, ..PrimaryStatus::default() };
