@@ -179,29 +179,24 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
             let target = volume.resolve(context).await?;
             let request = VolumeAttachRequest { process, path };
             let done = context.write(routes::VOLUME_ATTACH, &target.path(), &request).await?;
-            context.form.note("Add the volume to your manifest too, or the next apply detaches it again.");
+            if !note_adoption(context, &done.receipt) {
+                context
+                    .form
+                    .note("Add the volume to your manifest too, or the next apply detaches it again.");
+            }
             write_progress::finish(context, Some(&target.env), done).await
         }
         VolumesVerb::Adopt { process } => {
             let env = context.environment()?;
             let done =
                 context.write(routes::ADOPT, &env.names(), &holdfast_api::AdoptRequest { process }).await?;
-            if done.receipt.result.deploy.is_some() {
-                context
-                    .form
-                    .note(&output::sentence(done.receipt.result.summary.as_deref().unwrap_or_default()));
-            }
+            note_adoption(context, &done.receipt);
             write_progress::finish(context, Some(&env), done).await
         }
         VolumesVerb::Detach(volume) => {
             let target = volume.resolve(context).await?;
             let done = context.write(routes::VOLUME_DETACH, &target.path(), &()).await?;
-            let result = &done.receipt.result;
-            if result.deploy.is_some()
-                && done.receipt.events.iter().any(|event| event.kind == "data.adoption_undone")
-            {
-                context.form.note(&output::sentence(result.summary.as_deref().unwrap_or_default()));
-            }
+            note_adoption(context, &done.receipt);
             write_progress::finish(context, Some(&target.env), done).await
         }
 
@@ -398,6 +393,15 @@ impl<'a> Target<'a> {
         self.context.form.note(&format!("The volume {} ({id}) is {state} on {}.", row.name, row.node));
         Ok(())
     }
+}
+
+/// Returns whether a write has made or undone an adoption. Prints its summary then, unless that is printed as its result.
+fn note_adoption(context: &Context, receipt: &holdfast_api::Receipt) -> bool {
+    let is_adoption = receipt.events.iter().any(|event| event.kind.starts_with("data."));
+    if is_adoption && receipt.result.deploy.is_some() {
+        context.form.note(&context.advice(receipt.result.summary.as_deref().unwrap_or_default()));
+    }
+    is_adoption
 }
 
 /// The failure of what an executed request has started.
