@@ -3,9 +3,9 @@
 #
 #   scripts/frameworks.sh projects DIR [NAME...]   makes each project that DIR does not have yet
 #   scripts/frameworks.sh bases DIR                makes stand-ins for the base images, for use without Docker Hub
-#   scripts/frameworks.sh deploy DIR [NAME...]     deploys each as a new app, requests its page, and deploys a change
+#   scripts/frameworks.sh deploy DIR [NAME...]     deploys each as a new app, requests its page, kills it, and deploys a change
 #
-# `projects` needs micromamba. `bases` also needs root, npm, Buildah and mmdebstrap. `deploy` uses the current context,
+# `projects` needs micromamba. `bases` also needs root, npm, Buildah and mmdebstrap. `deploy` needs jq and uses the current context,
 # and HOLDFAST and CURL name its programs.
 set -euo pipefail
 
@@ -227,24 +227,42 @@ bases() {
 INSTALLING='added [0-9]+ package|Packages: \+|Fetching packages|Fetch step|packages? installed'
 INSTALLING+='|Successfully installed|Installed [0-9]+ packages|- Installing |Downloaded [a-z]'
 
-apply() { "${HOLDFAST:-holdfast}" apply --remote --yes --verbose &> "$work/log"; }
+holdfast() { command "${HOLDFAST:-holdfast}" "$@"; }
+apply() { holdfast apply --remote --yes --verbose &> "$work/log"; }
+volumes() { holdfast volumes list --json | jq -r '.[].name'; }
+serves() { "${CURL:-curl}" -fsSL -m 30 -o /dev/null "$1"; }
 installs() { grep -Eq "$INSTALLING" "$work/log"; }
 
-# Deploys the project in the current directory twice, and prints its address.
+# Sends SIGKILL to all processes of the app, and waits until it is ready again.
+crash() {
+    holdfast exec -- sh -c 'kill -9 -1' < /dev/null &> /dev/null || :
+    for _ in {1..120}; do
+        holdfast ps --json | jq -e 'any(.restarts > 0 and .state == "ready")' > /dev/null && return
+        sleep 1
+    done
+    echo "it did not come back after SIGKILL" >&2
+    return 1
+}
+
+# Deploys the project in the current directory twice, with a crash in between, and prints its address.
 try() {
-    local url page=
+    local url declared page=
     # Without DEBUG, a new Django project has no home page.
     [[ $1 != django ]] || page=admin/login/
 
     apply || return
     url=$(grep -Eo 'https?://[^ /]+' "$work/log" | tail -1)
-    "${CURL:-curl}" -fsSL -m 30 -o /dev/null "$url/$page" || return
+    declared=$(volumes)
+    serves "$url/$page" && crash && serves "$url/$page" || return
 
     # The first build shows that an installation is recognised. These projects have no dependencies to download.
     [[ $1 =~ ^(static|go|hugo)$ ]] || installs || { echo "the first build installed nothing" >&2; return 1; }
     echo "$RANDOM" > changed.txt
-    apply || return
+    apply && serves "$url/$page" || return
     ! installs || { echo "a changed file installed the dependencies again" >&2; return 1; }
+
+    # No project stores anything of its visitors, so whatever else it writes is a cache.
+    [[ $(volumes) = "$declared" ]] || { echo "it has got a volume: $(volumes)" >&2; return 1; }
     echo "$url"
 }
 

@@ -1,6 +1,6 @@
 //! `[databases.NAME]` beside the same image under Podman, on a folder of the host: commits per second, the copy for a preview
 //! against `pg_dump`, a restore against pgBackRest, and the commits that a lost host costs. Writes `target/bench/databases.json`.
-//! With `-- restores` it leaves out the commits per second.
+//! With `-- commits` it measures only the commits per second, and with `-- restores` all the rest.
 
 #[path = "../tests/databases/fixture.rs"]
 mod fixture;
@@ -11,6 +11,8 @@ use serde_json::{Value, json};
 use std::{fs, os::unix::fs::chown, path::Path, process::Command, time::Instant};
 
 const ROUNDS: usize = 5;
+/// The daily recovery points that a database has at a time.
+const DAILY_SNAPSHOTS: usize = 14;
 /// The scale of `pgbench` that makes 2 GB.
 const LARGE: &str = "pgbench --initialize --init-steps=dtGvp --quiet --scale=130";
 /// Ten minutes of WAL at 100 transactions per second. They are written as fast as possible.
@@ -128,6 +130,10 @@ fn restore(site: &VolumeSite, peer: &Peer<'_>) -> Outcome<(f64, f64)> {
     Ok((own, peers))
 }
 
+fn is_chosen(part: &str) -> bool {
+    std::env::args().any(|argument| argument == part)
+}
+
 fn speeds(dir: &Path) -> Outcome<Vec<Value>> {
     let site = VolumeSite::start_on(Hosts::new(&program(), dir, 1)?)?;
     let peer = Peer::start(dir)?;
@@ -141,24 +147,31 @@ fn speeds(dir: &Path) -> Outcome<Vec<Value>> {
         ["backup", "verify"].into_iter().try_for_each(|job| site.run(&["volumes", job, "db"]).map(drop))
     };
     let snapshot = || {
-        for old in site.row("shop", "db")?["snapshots"].as_array().into_iter().flatten() {
+        let row = site.row("shop", "db")?;
+        for old in row["snapshots"].as_array().into_iter().flatten().rev().skip(DAILY_SNAPSHOTS - 1) {
             site.run(&["volumes", "snapshot", "db", "--delete", &old["number"].to_string()])?;
         }
         site.run(&["volumes", "snapshot", "db"]).map(drop)
     };
     let mut results = Vec::new();
-    if !std::env::args().any(|it| it == "restores") {
+    let mut measure = |when: &str, before: &dyn Fn() -> Outcome| {
+        [1, 16].into_iter().try_for_each(|clients| {
+            let what = format!("transactions per second, {clients} clients{when}");
+            commits(&site, &peer, clients, before).map(|rates| results.push(compared(&what, rates)))
+        })
+    };
+    if !is_chosen("restores") {
         fill("pgbench --initialize --quiet --scale=16")?;
-        for (when, before) in [("", &(|| Ok(())) as &dyn Fn() -> Outcome), (", after a snapshot", &snapshot)]
-        {
-            for clients in [1, 16] {
-                results.push(compared(
-                    &format!("transactions per second, {clients} clients{when}"),
-                    commits(&site, &peer, clients, before)?,
-                ));
-            }
+        measure("", &|| Ok(()))?;
+        for _ in 0..DAILY_SNAPSHOTS {
+            shell(&site, "pgbench --client=4 --time=1").and_then(|_| snapshot())?;
         }
+        measure(", just after the last of 14 snapshots", &snapshot)?;
     }
+    if is_chosen("commits") {
+        return Ok(results);
+    }
+
     fill(LARGE)?;
     results.push(compared("seconds to copy 2 GB", preview(&site, &peer, &manifest)?));
     results.push(compared("seconds to restore 2 GB", restore(&site, &peer)?));
@@ -190,9 +203,7 @@ fn main() -> Outcome {
     // /tmp may be in memory.
     let dir = || tempfile::tempdir_in("/var/tmp").expect("a directory");
     let speeds = speeds(dir().path())?;
-    bench::report(
-        "databases",
-        &json!({ "speeds": speeds, "seconds lost with the host": lost_seconds(dir().path())? }),
-    );
+    let lost = if is_chosen("commits") { None } else { Some(lost_seconds(dir().path())?) };
+    bench::report("databases", &json!({ "speeds": speeds, "seconds lost with the host": lost }));
     Ok(())
 }

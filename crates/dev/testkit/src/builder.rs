@@ -7,6 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The flag that gives an agent the image that `scripts/builder.sh` has made.
+pub(crate) fn image_flag() -> String {
+    format!("--builder-image={}", crate::microvm::dir().with_file_name("builder").display())
+}
+
 /// The settings of `buildah` and `podman`. Both see the same images.
 pub struct Builder {
     dir: PathBuf,

@@ -193,8 +193,7 @@ impl Platform {
 
     /// Adds the flags that let the agent build images, with what `scripts/builder.sh` has made.
     pub fn allow_builds(&mut self) {
-        let image = crate::microvm::dir().with_file_name("builder");
-        self.agent_flags.push(format!("--builder-image={}", image.display()));
+        self.agent_flags.push(crate::builder::image_flag());
     }
 
     /// Adds the flags for microVMs to those of the next start of the agent.

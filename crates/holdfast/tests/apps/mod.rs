@@ -1,7 +1,7 @@
 //! Tests the manifests of `docs/guides/apps.md` with real servers, built from this machine's Debian packages.
 //!
-//! Each server is deployed, queried in its own protocol, restarted, redeployed with a new environment
-//! variable, and stopped. A broker and a mail server run by default, the others with
+//! Each server is deployed, queried in its own protocol, killed, redeployed with a new environment variable,
+//! restarted, and stopped. A broker and a mail server run by default, the others with
 //! `--run-ignored all`.
 
 mod clients;
@@ -85,11 +85,28 @@ fn run_lifecycle(platform: &Platform, recipe: &Recipe, layout: &Path, runtime: R
     let port = port.expect("a process has a port");
     platform.apply(&manifest)?.executed()?;
     wait_response(platform, recipe, process, port)?;
+    let shell = |script| platform.cli(&["exec", process, "--app", app, "--", "sh", "-c", script])?.executed();
+    if let Some(data) = &recipe.data {
+        shell(data.write)?;
+    }
+    let check = || {
+        wait_response(platform, recipe, process, port)?;
+        let Some(data) = &recipe.data else { return Ok(()) };
+        wait_for("its data", TIMEOUT, || shell(data.read).ok()?.stdout.contains("kept").then_some(()))
+    };
+
+    let victims = platform.running().pop().expect("it runs").processes;
+    victims.iter().rev().for_each(|victim| victim.kill(libc::SIGKILL));
+    wait_for("its end", TIMEOUT, || victims.iter().all(|victim| !victim.runs()).then_some(()))?;
+    check()?;
+
+    platform.apply(&manifest.replacen("\nmemory = ", "\nenv.TRY = \"2\"\nmemory = ", 1))?.executed()?;
+    check()?;
     platform.cli(&["restart", "--app", app])?.executed()?;
-    wait_response(platform, recipe, process, port)?;
-    let other = manifest.replacen("\nmemory = ", "\nenv.TRY = \"2\"\nmemory = ", 1);
-    platform.apply(&other)?.executed()?;
-    wait_response(platform, recipe, process, port)?;
+    check()?;
+    let volumes = platform.json(&["volumes", "list", "--app", app]);
+    assert_eq!(volumes.as_array().map(Vec::len), Some(usize::from(recipe.data.is_some())), "{volumes}");
+
     let instance = platform.running().pop().expect("it runs").instance;
     assert_eq!(qemu_of(&instance).is_some(), runtime == Runtime::MicroVm);
     let stopped = Instant::now();

@@ -12,6 +12,16 @@ pub struct Recipe {
     pub request: &'static [u8],
     /// Bytes that the response must contain.
     pub response: &'static [u8],
+    /// What it stores for its users, if anything.
+    pub data: Option<Data>,
+}
+
+/// Scripts for a server's instance.
+pub struct Data {
+    /// Stores the word `kept`.
+    pub write: &'static str,
+    /// Prints what was stored.
+    pub read: &'static str,
 }
 
 /// Like the official image: runs `initdb` on first start, then runs the server as `postgres`.
@@ -88,7 +98,13 @@ const fn recipe(
     request: &'static [u8],
     response: &'static [u8],
 ) -> Recipe {
-    Recipe { app, image: Debian { packages, files, config }, request, response }
+    Recipe { app, image: Debian { packages, files, config }, request, response, data: None }
+}
+
+impl Recipe {
+    const fn storing(self, write: &'static str, read: &'static str) -> Self {
+        Self { data: Some(Data { write, read }), ..self }
+    }
 }
 
 /// One recipe for each app in `docs/guides/apps.md`.
@@ -100,6 +116,10 @@ pub const RECIPES: &[Recipe] = &[
         &["--config.entrypoint=/entry.sh", "--config.cmd=postgres", "--config.stopsignal=SIGINT"],
         SSL_REQUEST,
         b"N",
+    )
+    .storing(
+        r#"/usr/lib/postgresql/*/bin/psql -U postgres -c "create table words as select 'kept'""#,
+        "/usr/lib/postgresql/*/bin/psql -U postgres -c 'table words'",
     ),
     recipe(
         "mariadb",
@@ -108,6 +128,10 @@ pub const RECIPES: &[Recipe] = &[
         &["--config.entrypoint=/entry.sh"],
         b"",
         b"MariaDB",
+    )
+    .storing(
+        r#"mariadb -e "create database shop; create table shop.words select 'kept'""#,
+        "mariadb -e 'select * from shop.words'",
     ),
     recipe(
         "redis",
@@ -116,14 +140,15 @@ pub const RECIPES: &[Recipe] = &[
         &["--config.entrypoint=/entry.sh", "--config.cmd=redis-server"],
         b"PING\r\n",
         b"+PONG",
-    ),
+    )
+    .storing("redis-cli set word kept && redis-cli save", "redis-cli get word"),
     recipe(
         "memcached",
         &["memcached"],
         &[],
         &["--config.cmd=memcached", "--config.user=memcache"],
-        b"version\r\n",
-        b"VERSION",
+        b"set word 0 0 4\r\ngone\r\n",
+        b"STORED",
     ),
     recipe(
         "mosquitto",

@@ -5,8 +5,12 @@
 
 use crate::volumes::volume_cluster::{VolumeCluster, number};
 use holdfast_os::SimRandom;
-use holdfast_testkit::{Failure, Hosts, Outcome, PLAIN_HOST, Programs};
-use std::collections::BTreeMap;
+use holdfast_testkit::{
+    Failure, Hosts, Outcome, PLAIN_HOST, Programs, VolumeSite,
+    gitea::{self, Checkout, Gitea},
+    image::run,
+};
+use std::{collections::BTreeMap, fs, process::Command};
 
 const APP: &str = "notes";
 const HOSTS: usize = 2;
@@ -39,6 +43,7 @@ enum Step {
     Crash,
     PowerCut,
     Sleep,
+    Push,
     Apply,
     Rollback,
     Restart,
@@ -50,21 +55,25 @@ enum Step {
 }
 
 /// The first history takes them in this order.
-const STEPS: [Step; 11] = [
+const STEPS: [Step; 13] = [
     Step::Crash,
     Step::PowerCut,
     Step::Sleep,
+    Step::Push,
     Step::Apply,
     Step::Rollback,
     Step::Restart,
     Step::DeployImage,
     Step::StopAndStart,
     Step::Scale,
+    Step::Push,
     Step::Move,
     Step::Drain,
 ];
 
 struct History {
+    /// It runs on the client's machine from the first push on.
+    forge: Option<(Gitea, Checkout)>,
     cluster: VolumeCluster,
     sleeps: bool,
     /// The version of the code that must run.
@@ -82,8 +91,8 @@ fn no_synced_write_is_lost_and_each_deploy_serves_its_code() -> Outcome {
     for seed in first..first + count {
         let mut steps = STEPS;
         let random = SimRandom::new(seed);
-        for index in (1..steps.len()).filter(|_| seed > 0) {
-            steps.swap(index, random.below(index as u64 + 1) as usize);
+        if seed > 0 {
+            (1..steps.len()).for_each(|index| steps.swap(index, random.below(index as u64 + 1) as usize));
         }
 
         let mut history = History::begin(seed % 2 == 0)?;
@@ -104,7 +113,16 @@ fn no_synced_write_is_lost_and_each_deploy_serves_its_code() -> Outcome {
 
 impl History {
     fn begin(sleeps: bool) -> Outcome<Self> {
-        let cluster = VolumeCluster::new(HOSTS)?;
+        let cluster = VolumeCluster::with(|binary, dir| {
+            let mut hosts = Hosts::new(binary, dir, HOSTS)?;
+            hosts.add_flags(0, &[gitea::SERVER_FLAG]);
+            for host in 0..HOSTS {
+                hosts.add_disk(host, VolumeSite::DISK)?;
+                hosts.allow_builds(host);
+                hosts.add_flags(host, &[gitea::AGENT_FLAG, "--build-cache=256Mi"]);
+            }
+            VolumeSite::start_on(hosts)
+        })?;
         for version in (0..VERSIONS).map(|version| format!("v{version}")) {
             let files = [
                 ("/app/start.sh", START, 0o755),
@@ -118,8 +136,8 @@ impl History {
                 .build(&cluster.layout(), &version)?;
         }
 
-        let mut history = Self { cluster, sleeps, version: 0, releases: BTreeMap::new(), written: 0 };
-        history.cluster.hosts.deploy(&history.manifest())?;
+        let mut history = Self { forge: None, cluster, sleeps, version: 0, releases: BTreeMap::new(), written: 0 };
+        history.apply()?;
         history.check()?;
         Ok(history)
     }
@@ -128,18 +146,47 @@ impl History {
         format!("oci:{}:v{}", self.cluster.layout().display(), self.version)
     }
 
-    fn manifest(&self) -> String {
+    /// `image` is the value of that key.
+    fn manifest(&self, image: &str) -> String {
         format!(
             "app = '{APP}'
-image = '{}'
+image = {image}
 sleep_after = {}
 deploy.stable = '100ms'
 routes = [{{ host = '{PLAIN_HOST}', process = 'web', http.redirect = false }}]
 processes.web = {{ memory = '64Mi', ports = [8080] }}
 ",
-            self.image(),
             if self.sleeps { "'3s'" } else { "false" }
         )
+    }
+
+    fn apply(&self) -> Outcome {
+        self.cluster.hosts.deploy(&self.manifest(&format!("'{}'", self.image())))
+    }
+
+    /// Pushes the files of the current version with a Dockerfile, and waits for their deploy.
+    fn push(&mut self) -> Outcome {
+        let client = self.cluster.hosts.client();
+        let is_connected = self.forge.is_some();
+        if !is_connected {
+            let gitea = client.inside(|| Gitea::start(self.cluster.hosts.dir()))?;
+            let checkout = client.inside(|| gitea.create(APP));
+            self.forge = Some((gitea, checkout));
+        }
+        let (gitea, checkout) = self.forge.as_ref().expect("it has started");
+
+        let root = checkout.dir.join("root");
+        let _is_the_first_push = fs::remove_dir_all(&root);
+        run(Command::new("umoci").args(["raw", "unpack", "--image", &self.image()["oci:".len()..]]).arg(root))?;
+        checkout.write("Dockerfile", "FROM scratch\nCOPY root /\nCMD [\"/app/start.sh\"]\n");
+        checkout.write("holdfast.toml", self.manifest("{ build.context = '.' }"));
+        client.inside(|| checkout.push("change"));
+
+        if is_connected {
+            return self.run(&["git", "deploy"]);
+        }
+        client.inside(|| gitea.api("PATCH", &format!("/repos/team/{APP}"), &serde_json::json!({"private": false})));
+        self.run(&["git", "connect", &format!("{}/team/{APP}.git", gitea::URL)])
     }
 
     fn run(&self, arguments: &[&str]) -> Outcome {
@@ -203,7 +250,11 @@ processes.web = {{ memory = '64Mi', ports = [8080] }}
             }
             Step::Apply => {
                 self.version = (self.version + 1) % VERSIONS;
-                self.cluster.hosts.deploy(&self.manifest())
+                self.apply()
+            }
+            Step::Push => {
+                self.version = (self.version + 1) % VERSIONS;
+                self.push()
             }
             Step::DeployImage => {
                 self.version = (self.version + 2) % VERSIONS;

@@ -99,6 +99,11 @@ impl Hosts {
         self.machines[index].flags.extend(crate::microvm::flags());
     }
 
+    /// Lets a host build images from its next start on.
+    pub fn allow_builds(&mut self, index: usize) {
+        self.machines[index].flags.push(crate::builder::image_flag());
+    }
+
     /// Puts the data directory of a host on a disk of its own, before its first start.
     pub fn add_disk(&mut self, index: usize, mebibytes: u64) -> Outcome {
         self.machines[index].disk = Some(Disk::new(&self.data(index), mebibytes)?);

@@ -283,6 +283,7 @@ impl<'a> Adopter<'a> {
 
             let adopted = AdoptedVolume {
                 process: self.process.clone(),
+                earlier_names: Vec::new(),
                 volume,
                 declared_by: (data.kind == DataKind::Declared).then_some(self.release.number),
                 data,

@@ -1,7 +1,7 @@
 //! Decisions about data outside of volumes.
 
 pub(crate) use super::choice::Adopter;
-use super::{AdoptedVolume, DataChange, DataCommand, DataEvent, DataRefusal};
+use super::{AdoptedVolume, DataChange, DataCommand, DataEvent, DataRefusal, renames};
 use crate::{
     decide::{Command, Context, Decision, Rejection, applied, at_most, conflict, dispatch, done, missing},
     deploys::{DeployCommand, decide::check_process},
@@ -67,11 +67,12 @@ fn target(state: &State, env: EnvId) -> Result<&Arc<Release>, Rejection> {
 pub fn describe_adoptions(events: &[Event]) -> Vec<String> {
     let mut clauses = Vec::new();
     for event in events {
-        if let Event::Data(DataEvent { change: DataChange::Adopted(adopted), .. }) = event {
-            clauses.push(format!(
-                "volume {} keeps {} of {}",
-                adopted.volume.name, adopted.data, adopted.process
-            ));
+        let Event::Data(DataEvent { change, .. }) = event else { continue };
+        match change {
+            DataChange::Adopted(adopted) => clauses
+                .push(format!("volume {} keeps {} of {}", adopted.volume.name, adopted.data, adopted.process)),
+            DataChange::ProcessRenamed { from, to } => clauses.push(format!("{to} gets the data of {from}")),
+            _ => {}
         }
     }
     clauses
@@ -89,6 +90,13 @@ fn complete_apply(
     let mut after = applied(state, &decision.events, context);
     let mut events = accept_loss(&after, env, disposable)?;
     after = applied(&after, &events, context);
+
+    if let Some(old) = state.envs.get(&env).and_then(|env| state.release_of(env.serving)) {
+        let renamed = renames::follow(&after, env, &old.manifest, &target(&after, env)?.manifest, context.now);
+        let renamed = unless_preview(&after, env, renamed)?;
+        after = applied(&after, &renamed, context);
+        events.extend(renamed);
+    }
 
     let names: Vec<Name> = target(&after, env)?.manifest.processes.keys().cloned().collect();
     for process in &names {
@@ -245,7 +253,8 @@ fn undo(
         }
     }
 
-    let AdoptedVolume { process, data, .. } = adopted;
+    let data = &adopted.data;
+    let process = adopted.process_in(&target(state, env)?.manifest).unwrap_or(&adopted.process);
     let summary = format!(
         "{process} goes on without volume {name}, which keeps its data; {data} is disposable from now on. The way back \
          is: holdfast volumes attach {name} --process {process} --path {}",
@@ -266,7 +275,7 @@ fn redo(
     let record = find_env(state, env)?;
     let undone = record.data.undone.iter().find(|undone| undone.volume.name == *name);
     let undone = undone.ok_or_else(|| missing(format!("an adopted volume {name}")))?;
-    let process = &undone.process;
+    let process = undone.process_in(&target(state, env)?.manifest).unwrap_or(&undone.process);
     if !undone.volume.is_shared() && state.scale_of(record).get(process).is_some_and(|count| *count > 1) {
         return Err(
             DataRefusal::WouldSplit { process: process.clone(), data: undone.data.to_string() }.into()

@@ -10,6 +10,7 @@
 
 mod choice;
 pub(crate) mod decide;
+mod renames;
 mod state;
 
 pub use decide::describe_adoptions;
@@ -24,6 +25,9 @@ use std::collections::BTreeSet;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdoptedVolume {
     pub process: Name,
+    /// The names that the process has in earlier releases, latest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_names: Vec<Name>,
     /// What releases get as if they declared it. For single files its path is a hidden one, to which links lead.
     pub volume: manifest::Volume,
     pub data: DataPath,
@@ -38,6 +42,20 @@ pub struct AdoptedVolume {
 }
 
 impl AdoptedVolume {
+    fn process_names(&self) -> impl Iterator<Item = &Name> {
+        std::iter::once(&self.process).chain(&self.earlier_names)
+    }
+
+    /// Whether it belongs to the process that has this name in some release.
+    pub(crate) fn is_of(&self, process: &Name) -> bool {
+        self.process_names().any(|name| name == process)
+    }
+
+    /// The name of its process in a manifest.
+    fn process_in(&self, manifest: &manifest::Manifest) -> Option<&Name> {
+        self.process_names().find(|name| manifest.processes.contains_key(*name))
+    }
+
     /// Where the volume is mounted.
     pub fn mount_path(&self) -> &str {
         self.volume.users().next().map_or("", |(_, path)| path)
@@ -65,6 +83,8 @@ pub enum DataChange {
     LeftBehind(Name),
     /// The process gets that volume again.
     Returned(Name),
+    /// The adopted volumes of a process follow it to its new name.
+    ProcessRenamed { from: Name, to: Name },
 }
 
 impl DataEvent {
@@ -76,6 +96,7 @@ impl DataEvent {
             DataChange::Disposable(_) => "data.declared_disposable",
             DataChange::LeftBehind(_) => "data.left_behind",
             DataChange::Returned(_) => "data.returned",
+            DataChange::ProcessRenamed { .. } => "data.process_renamed",
         };
         (kind, Subject::Environment(self.env))
     }
@@ -133,6 +154,10 @@ pub enum Obstacle {
         "it cannot pass between a container and a microVM. Before you change the runtime, run: holdfast volumes adopt"
     )]
     OtherRuntime,
+    #[error("the process has a new name. Before you rename it, run: holdfast volumes adopt")]
+    Renamed,
+    #[error("it is unclear which of the new processes takes its place. Rename it in a deploy of its own")]
+    SeveralSuccessors,
     #[error("the manifest mounts {0} inside it. Mount a volume at the whole directory")]
     MountInside(String),
     #[error("the process would have too many volumes. Mount one at a directory above them")]

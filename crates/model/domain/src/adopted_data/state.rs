@@ -20,6 +20,8 @@ use std::{
 
 /// The ended instances, and the undone adoptions, that one environment remembers.
 const ENDED_MAX: usize = 32;
+/// The earlier names of its process that an adoption remembers for rollbacks.
+const EARLIER_NAMES_MAX: usize = 32;
 
 /// The data of one environment that no manifest has given a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,12 +62,13 @@ impl EnvData {
             if adopted.is_left_behind || is_own_choice {
                 continue;
             }
-            let Some(volume) = volume_in(manifest, adopted) else { continue };
+            let Some(process) = adopted.process_in(manifest) else { continue };
+            let Some(volume) = volume_in(manifest, process, adopted) else { continue };
             manifest.volumes.push(volume);
 
             // A migration would otherwise change an empty database of its own.
-            if adopted.data.kind != DataKind::Uploads && !with_declared.contains(&adopted.process) {
-                manifest.lend_to_deploy_tasks(&adopted.process);
+            if adopted.data.kind != DataKind::Uploads && !with_declared.contains(process) {
+                manifest.lend_to_deploy_tasks(process);
             }
         }
         for process in manifest.processes.values_mut().filter(|process| process.database.is_none()) {
@@ -100,6 +103,13 @@ impl EnvData {
                     adopted.is_left_behind = matches!(change, DataChange::LeftBehind(_));
                 }
             }
+            DataChange::ProcessRenamed { from, to } => {
+                for adopted in self.adopted.iter_mut().filter(|adopted| adopted.is_of(from)) {
+                    let earlier = std::mem::replace(&mut adopted.process, to.clone());
+                    adopted.earlier_names.insert(0, earlier);
+                    adopted.earlier_names.truncate(EARLIER_NAMES_MAX);
+                }
+            }
         }
     }
 
@@ -112,7 +122,7 @@ impl EnvData {
     pub fn undone_at(&self, name: &Name, process: &Name, path: &str) -> Option<&AdoptedVolume> {
         self.undone.iter().find(|undone| {
             let has_path = undone.data.paths().iter().any(|own| own == path);
-            undone.volume.name == *name && undone.process == *process && has_path
+            undone.volume.name == *name && undone.is_of(process) && has_path
         })
     }
 
@@ -153,8 +163,7 @@ impl EnvData {
 }
 
 /// The volume of an adoption as a manifest gets it. There is none if the manifest has another use for its name or its paths.
-fn volume_in(manifest: &Manifest, adopted: &AdoptedVolume) -> Option<manifest::Volume> {
-    let name = &adopted.process;
+fn volume_in(manifest: &Manifest, name: &Name, adopted: &AdoptedVolume) -> Option<manifest::Volume> {
     let process = manifest.processes.get(name).filter(|process| process.database.is_none())?;
     adopted.data.without(process.tmpfs.keys().chain(&process.disposable).map(String::as_str))?;
 
@@ -167,7 +176,9 @@ fn volume_in(manifest: &Manifest, adopted: &AdoptedVolume) -> Option<manifest::V
     }
 
     let mut volume = adopted.volume.clone();
-    if volume.is_shared() && !can_share(process) {
+    if volume.is_shared() && can_share(process) {
+        volume.mounts.iter_mut().for_each(|mount| mount.process = name.clone());
+    } else {
         volume.mounts.clear();
         volume.process = Some(name.clone());
         volume.path = Some(adopted.mount_path().to_owned());
@@ -214,7 +225,7 @@ impl State {
     pub(crate) fn fills_volume_of(&self, id: InstanceId, env: EnvId, process: &Name) -> bool {
         let mut adopted = self.envs.get(&env).into_iter().flat_map(|env| &env.data.adopted);
         adopted.any(|adopted| {
-            adopted.process == *process && adopted.unfilled.is_some() && adopted.sources.contains(&id)
+            adopted.is_of(process) && adopted.unfilled.is_some() && adopted.sources.contains(&id)
         })
     }
 
@@ -231,8 +242,8 @@ impl State {
     pub(crate) fn adopted_at(&self, instance: &Instance, name: &Name, path: &str) -> Option<Box<DataPath>> {
         let adopted = self.envs.get(&instance.env)?.data.of_volume(name)?;
         let manifest = &self.releases.get(&instance.release)?.manifest;
-        let is_of_process = instance.process == adopted.process
-            || manifest.volume_holder(&instance.process) == Some(&adopted.process);
+        let is_of_process = adopted.is_of(&instance.process)
+            || manifest.volume_holder(&instance.process).is_some_and(|holder| adopted.is_of(holder));
         if is_of_process && adopted.mount_path() == path {
             Some(Box::new(adopted.data.clone()))
         } else {
@@ -330,7 +341,7 @@ impl State {
             // An agent fills the volumes of an instance before it starts the program.
             Change::Booting | Change::Ready => {
                 let mounted: Vec<VolumeId> = self.volumes.of_instance(*id).map(|(id, _)| id).collect();
-                for adopted in data.adopted.iter_mut().filter(|adopted| adopted.process == instance.process) {
+                for adopted in data.adopted.iter_mut().filter(|adopted| adopted.is_of(&instance.process)) {
                     adopted.unfilled.take_if(|volume| mounted.contains(volume));
                 }
             }

@@ -112,7 +112,7 @@ impl Inventory<'_> {
 
     /// Whether a process can have the uploads again that it has left behind: their host is back, and it has no newer data.
     fn may_return(&self, process: &Name, adopted: &AdoptedVolume) -> bool {
-        if !adopted.is_left_behind || adopted.process != *process {
+        if !adopted.is_left_behind || !adopted.is_of(process) {
             return false;
         }
         let Some(adopter) = self.adopter(process) else { return false };

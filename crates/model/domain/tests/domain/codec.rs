@@ -551,7 +551,8 @@ fn of_data() -> Vec<Event> {
     let data = DataPath::whole("/app/files", DataKind::Uploads);
     let adopted = AdoptedVolume {
         volume: Volume::new(name.clone(), process.clone(), data.dir.clone(), ByteSize::from_mib(1024)),
-        process,
+        process: process.clone(),
+        earlier_names: Vec::new(),
         data: data.clone(),
         sources: vec![instance],
         unfilled: Some(volume),
@@ -570,7 +571,8 @@ fn of_data() -> Vec<Event> {
         DataChange::Undone(name.clone()),
         DataChange::Disposable(["/app/thumbnails".to_owned()].into()),
         DataChange::LeftBehind(name.clone()),
-        DataChange::Returned(name),
+        DataChange::Returned(name.clone()),
+        DataChange::ProcessRenamed { from: process, to: name },
     ] {
         events.push(Event::Data(DataEvent { env: EnvId::from_u128(1), change }));
     }

@@ -205,6 +205,7 @@ fn sentence_from_fields(event: &Event, name: &str, next: Option<&Envelope>) -> O
             }
             DataChange::LeftBehind(volume) => format!("left volume {volume} behind on its lost node"),
             DataChange::Returned(volume) => format!("mounted volume {volume} again"),
+            DataChange::ProcessRenamed { from, to } => format!("gave {to} the adopted volumes of {from}"),
         },
         Event::Maintenance(MaintenanceEvent::Started { .. }) => "turned maintenance on".to_owned(),
         Event::Maintenance(MaintenanceEvent::Ended { .. }) => "turned maintenance off".to_owned(),

@@ -254,3 +254,25 @@ fn volume_of_an_image_gets_a_volume_for_one_instance() {
         assert_eq!(fixture.adopted()[0], holding(1, expected));
     }
 }
+
+#[test]
+fn adopted_data_follows_a_renamed_process_and_its_rollback() {
+    let named = |names: &[&str]| {
+        let processes: Vec<_> = names.iter().map(|name| (*name, 1, 64)).collect();
+        manifest("shop", "2", &processes, None)
+    };
+    let mut fixture = Fixture::with_data(1, 1, &[database(), uploads()]);
+    let refusal = fixture.ship(named(&["site"]), &[]).expect_err("the data has no volume yet");
+    assert!(refusal.to_string().contains("holdfast volumes adopt"), "{refusal}");
+
+    assert_eq!(fixture.ship(web("2", 1), &[]), Ok(DeployState::Succeeded));
+    let refusal = fixture.ship(named(&["site", "worker"]), &[]).expect_err("either could be it");
+    assert!(refusal.to_string().contains("a deploy of its own"), "{refusal}");
+
+    let both = ["/app/db.sqlite", "/app/files"];
+    assert_eq!(fixture.ship(named(&["site"]), &[]), Ok(DeployState::Succeeded), "{}", fixture.explained());
+    assert_eq!(fixture.adopted(), [holding(3, &both)]);
+    assert_eq!(fixture.roll_back(), DeployState::Succeeded);
+    assert_eq!(fixture.adopted(), [holding(2, &both)]);
+    fixture.sim.assert_replays();
+}
