@@ -67,7 +67,8 @@ fn main() {
         seconds.iter_mut().for_each(|times| times.sort_by(f64::total_cmp));
         let own = seconds[0][ROUNDS / 2];
         let before = seconds.get(1).map(|times| times[ROUNDS / 2]);
-        let row = json!({ "seconds": own, "seconds before": before, "ratio": before.map(|before| own / before) });
+        let row =
+            json!({ "seconds": own, "seconds before": before, "ratio": before.map(|before| own / before) });
         report.insert(format!("{files} files"), row);
     }
 

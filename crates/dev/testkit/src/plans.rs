@@ -40,6 +40,7 @@ pub fn plan(generation: u64, numbers: &[u128]) -> NodePlan {
         allowed: BTreeMap::new(),
         kept_images: BTreeSet::new(),
         sleep: Default::default(),
+        confinement: Default::default(),
         remote: Default::default(),
         volumes: Default::default(),
     }

@@ -127,7 +127,7 @@ impl Postgres {
     /// The URL of the database `holdfast` on these addresses, with the password.
     pub fn url_of(addresses: &[SocketAddr]) -> String {
         let hosts: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        format!("postgres://holdfast:{}@{}/holdfast", Self::PASSWORD, hosts.join(","))
+        format!("postgres://holdfast:{}@{}/holdfast?sslmode=disable", Self::PASSWORD, hosts.join(","))
     }
 
     /// The URL of its database `holdfast`, with the password.

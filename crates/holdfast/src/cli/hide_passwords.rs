@@ -1,5 +1,6 @@
-//! Keeps the password of a URL out of errors of the command line, which quote what was typed.
+//! Keeps the password of a URL and escape sequences out of errors of the command line, which quote what was typed.
 
+use crate::output::terminal::{Colours, Sanitizer};
 use clap::error::ErrorKind;
 use std::ffi::OsString;
 
@@ -13,7 +14,8 @@ pub fn parse<T>(
         Err(error) => error,
     };
 
-    let hidden: Vec<OsString> = line.iter().map(|word| hide(&word.to_string_lossy()).into()).collect();
+    let hidden: Vec<OsString> =
+        line.iter().map(|word| harmless(&hide(&word.to_string_lossy())).into()).collect();
     // This error quotes nothing.
     if hidden == line || error.kind() == ErrorKind::InvalidUtf8 {
         return Err(error);
@@ -21,8 +23,15 @@ pub fn parse<T>(
 
     match parser(&hidden) {
         Err(hidden_error) => Err(hidden_error),
-        Ok(_) => Err(clap::Error::raw(error.kind(), "an argument that contains a password is invalid\n")),
+        Ok(_) => Err(clap::Error::raw(
+            error.kind(),
+            "an argument with a password or a control character is invalid\n",
+        )),
     }
+}
+
+fn harmless(word: &str) -> String {
+    String::from_utf8_lossy_owned(Sanitizer::text(Colours::Escape, word.as_bytes()))
 }
 
 /// A word without the login of its URL, and without what follows `password=`. The URL may be malformed.
@@ -69,6 +78,20 @@ mod tests {
                 let error = parse(&line, |line| Cli::try_parse_from(line)).expect_err(url).to_string();
                 assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
             }
+        }
+    }
+
+    #[test]
+    fn usage_errors_quote_no_escape_sequence() {
+        let title = "\u{1b}]0;owned\u{7}";
+        for words in [&["status", "--app", title][..], &[title], &["status", title], &["scale", title]] {
+            let line: Vec<OsString> = ["holdfast"].iter().chain(words).map(Into::into).collect();
+            let error =
+                parse(&line, |line| Cli::try_parse_from(line)).expect_err(title).render().ansi().to_string();
+            assert!(
+                error.contains("owned") && !error.contains("\u{1b}]") && !error.contains('\u{7}'),
+                "{error:?}"
+            );
         }
     }
 

@@ -30,7 +30,7 @@ use holdfast_api::{
     ProcessSelection, ReleaseRow, RollbackPlan, RollbackQuery, RollbackRequest, SecretText,
     builds::BuildRequest, routes, short_plan,
 };
-use holdfast_types::manifest::{DeployPolicy, Image, Manifest, Process, SCHEMA};
+use holdfast_types::manifest::{DeployPolicy, Image, Manifest, Process, SCHEMA, removed_keys_warning};
 use holdfast_types::{
     ByteSize, DeployId, DurationMs, EventId, Name, SecretKey, image::ImageDefaults, plan::PinnedImage,
     upgrade::ProgramVersion,
@@ -72,8 +72,8 @@ pub struct ApplyArgs {
     /// this renews the time
     #[arg(long, value_name = "DURATION")]
     pub expires: Option<DurationMs>,
-    /// Set this secret as part of the deploy. Its value comes from your shell's variable of the same name. Can be
-    /// repeated
+    /// Set this secret as part of the deploy. Its value comes from your shell's variable of the same name, or for a
+    /// preview also from .env. Can be repeated
     #[arg(long, value_name = "NAME")]
     pub secret: Vec<SecretKey>,
     /// Assign this port to a route although another program listens on it; the route gets the port when that program
@@ -128,6 +128,9 @@ pub struct RollbackArgs {
     /// Also restore the secrets and variables that the release had. This brings back any key that you have replaced since
     #[arg(long)]
     pub with_secrets: bool,
+    /// Also remove the logins, passwords and allowed addresses that routes have got since that release
+    #[arg(long)]
+    pub reopen: bool,
     #[command(flatten)]
     pub yes: YesArgs,
 }
@@ -174,12 +177,8 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         }
     };
 
-    for name in args.secret {
-        let value = secret_from_variable(&name)?;
-        secrets.insert(name, value);
-    }
-
-    let mut loaded = preview_manifest::manifest_for(context, loaded, target).await?;
+    let (mut loaded, is_preview) = preview_manifest::manifest_for(context, loaded, target).await?;
+    add_named_secrets(&mut secrets, args.secret, is_preview)?;
     remove_keys_for_old_server(context, &mut loaded.manifest).await;
     if let Some(app) = &global.app
         && *app != loaded.manifest.app
@@ -190,7 +189,10 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         ));
     }
 
-    let sources = Sources::find(context, &loaded).await?;
+    let mut sources = Sources::find(context, &loaded).await?;
+    for note in sources.leave_out_private_files(is_preview)? {
+        context.form.note(&format!("note: {note}"));
+    }
     // Ask for consent again. The images and the manifest of a preview may read more than the user has allowed so far.
     require_consent(&loaded.consent)?;
 
@@ -236,23 +238,18 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     Ok(())
 }
 
-/// A server of version 1.1 cannot read `pull` and `grows`, which a file that worked with it may get. It looks every tag up,
-/// and its volumes keep their first sizes.
+/// A server of version 1.1 cannot read some keys that a file which worked with it now gets.
 async fn remove_keys_for_old_server(context: &Context, manifest: &mut Manifest) {
-    if !manifest.has_pull_policies() && manifest.volumes.iter().all(|volume| !volume.grows) {
+    if !manifest.is_new_in_1_2() {
         return;
     }
 
     // Any error is left to the plan, which follows.
     let Ok(server) = context.client.read(routes::VERSION, &[]).await else { return };
-    if !server.version.parse::<ProgramVersion>().is_ok_and(|version| version < ProgramVersion::new(1, 2, 0)) {
-        return;
-    }
-
-    manifest.volumes.iter_mut().for_each(|volume| volume.grows = false);
-    if manifest.has_pull_policies() {
-        manifest.remove_pull_policies();
-        context.form.note("note: the pull policy is left out; it needs servers of version 1.2 or later");
+    if server.version.parse::<ProgramVersion>().is_ok_and(|version| version < ProgramVersion::new(1, 2, 0))
+        && let Some(warning) = removed_keys_warning(&manifest.remove_keys_of_1_2())
+    {
+        context.form.note(&format!("warning: {warning}"));
     }
 }
 
@@ -280,12 +277,17 @@ async fn fill_ports_for_old_server(context: &Context, manifest: &mut Manifest) {
     }
 }
 
-/// The value of a `--secret`, which is in the variable of the same name.
-fn secret_from_variable(name: &SecretKey) -> Result<SecretText, Failure> {
-    match std::env::var(name.as_str()) {
-        Ok(value) if !value.is_empty() => Ok(SecretText::new(value)),
-        _ => Err(Failure::usage(format!("the variable {name} is not set"), "export it")),
+/// Adds the value of each `--secret`, which is in the variable of the same name. A preview can also have it from the
+/// project's files.
+fn add_named_secrets(secrets: &mut Secrets, names: Vec<SecretKey>, is_preview: bool) -> Result<(), Failure> {
+    for name in names {
+        match std::env::var(name.as_str()) {
+            Ok(value) if !value.is_empty() => _ = secrets.insert(name, SecretText::new(value)),
+            _ if is_preview && secrets.contains_key(&name) => {}
+            _ => return Err(Failure::usage(format!("the variable {name} is not set"), "export it")),
+        }
     }
+    Ok(())
 }
 
 /// If the server has not found an image that this machine could send, says how to send it.
@@ -705,14 +707,14 @@ fn minimal_manifest(app: Name, name: Option<Name>, reference: String) -> Manifes
 
 /// Rolls the selected environment back to an earlier release.
 pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failure> {
-    let RollbackArgs { release, with_secrets, yes } = args;
+    let RollbackArgs { release, with_secrets, reopen, yes } = args;
     let env = context.environment()?;
 
     // A script that names the release does not have to pass `--yes`.
     let is_explicit_script = release.is_some() && !has_terminal();
     let needs_confirmation = !yes.yes && !is_explicit_script;
 
-    let query = RollbackQuery { target: release.clone() };
+    let query = RollbackQuery { target: release.clone(), reopen };
     let plan = match context.client.read_with(routes::ROLLBACK_PLAN, &env.names(), &query).await {
         // A conflict ends the command here. With `--request-id` the rollback is sent anyway, so that its outcome can
         // be looked up.
@@ -763,7 +765,7 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
         Some(plan) if !context.has_given_request_id() => Some(plan.release.id.to_string()),
         _ => None,
     };
-    let request = RollbackRequest { release: release.or(shown_release), with_secrets };
+    let request = RollbackRequest { release: release.or(shown_release), with_secrets, reopen };
     let done = context.write(routes::ROLLBACK, &env.names(), &request).await?;
     write_progress::finish(context, Some(&env), done).await
 }

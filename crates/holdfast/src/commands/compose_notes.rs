@@ -67,7 +67,11 @@ impl Notes {
     fn unseen(&self) -> Vec<&Message> {
         let seen =
             self.record.as_ref().and_then(|record| fs::read_to_string(record).ok()).unwrap_or_default();
-        self.all.iter().filter(|note| !seen.contains(&key(note))).collect()
+        // What one preview lacks is news for the next.
+        self.all
+            .iter()
+            .filter(|note| note.topic == Topic::PreviewValues || !seen.contains(&key(note)))
+            .collect()
     }
 }
 

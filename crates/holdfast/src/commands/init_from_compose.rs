@@ -24,10 +24,10 @@ use crate::{
 };
 use clap::Args;
 use holdfast_api::{Code, SecretText, operation::PathParams, routes};
-use holdfast_compose::{Deployed, Input, Message, SettingKey, Settings, Topic, Translation};
+use holdfast_compose::{Deployed, Input, Message, Purpose, SettingKey, Settings, Topic, Translation};
 use holdfast_dockerfile::{GenerateError, Generated, default_ignore, generate_dockerfile, resolve};
 use holdfast_manifest::{SettingsFile, at_origins, deployed, deployed_release};
-use holdfast_types::{Name, SecretKey, manifest::Manifest, secret_file, secret_reference};
+use holdfast_types::{Name, SecretKey, env_file, manifest::Manifest, secret_reference};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{ErrorKind, Write as _},
@@ -120,19 +120,26 @@ pub async fn translate_unless_manifest(
         }
 
         let project = open(selection, args, &grants)?;
-        let input = input_of(&project, args, global);
-        match translate_for_server(context, &project, input, options).await {
+        let mut input = input_of(&project, args, global);
+        let secrets = options.secrets.iter().map(ToString::to_string).collect();
+        let preview = Purpose::Preview { secrets, has_named_env_files: !args.env_file.is_empty() };
+        if matches!(options.target, Target::Preview(_)) {
+            input.purpose = preview.clone();
+        }
+        match translate_for_server(context, &project, input, preview, options).await {
             Ok(translated) => return Ok(Some(translated)),
             Err(stop) => dialogue.resolve(stop, selection)?,
         }
     }
 }
 
-/// Translates a project for the environment of the context, and shows the notes.
+/// Translates a project for the environment of the context, and shows the notes. `preview` is the purpose of the
+/// translation if that environment turns out to be a preview.
 async fn translate_for_server(
     context: &Context,
     project: &Project,
     mut input: Input<'_>,
+    preview: Purpose,
     options: ApplyOptions<'_>,
 ) -> Result<(Loaded, Secrets, Notes), Stop> {
     let ApplyOptions { port_consent, target, secrets: given_secrets } = options;
@@ -158,6 +165,9 @@ async fn translate_for_server(
 
     // Translate again, this time taking into account what the app has deployed.
     input.deployed = environment.deployed;
+    if environment.is_preview {
+        input.purpose = preview;
+    }
     if let Some(names) = &mut input.deployed.variables {
         names.extend(given_secrets.iter().cloned());
     }
@@ -190,12 +200,14 @@ async fn translate_for_server(
 struct Environment {
     deployed: Deployed,
     has_release: bool,
+    is_preview: bool,
 }
 
 async fn read_environment(context: &Context, app: &Name) -> Result<Environment, Failure> {
     let path: PathParams<'_> = &[&context.org, app, &context.env];
     let status = if_visible(context.client.read(routes::ENV, path).await)?;
     let has_release = status.as_ref().is_some_and(|status| status.release.is_some());
+    let is_preview = status.as_ref().is_some_and(|status| status.expires.is_some());
 
     let mut known = status.map(deployed).unwrap_or_default();
     if let Some(current) = if_visible(context.client.read(routes::ENV_MANIFEST, path).await)? {
@@ -203,7 +215,7 @@ async fn read_environment(context: &Context, app: &Name) -> Result<Environment, 
     }
     known.release = built_release::read(context, app).await?.as_ref().map(deployed_release);
     known.variables = names_with_values(context, app).await?;
-    Ok(Environment { deployed: known, has_release })
+    Ok(Environment { deployed: known, has_release, is_preview })
 }
 
 /// The secrets that each variable of a manifest refers to, by its process and its name.
@@ -386,7 +398,7 @@ fn write_manifest(
     }
 
     // Ask for consent before the server is asked, because the app's name may come from outside the project.
-    let mut input = input_of(&project, &args.compose, global);
+    let mut input = Input { purpose: Purpose::Save, ..input_of(&project, &args.compose, global) };
     let first_attempt = translate(&project, &input, "prod".into());
     let app = &match &first_attempt {
         Ok((_, loaded)) => loaded.manifest.app.clone(),
@@ -404,8 +416,9 @@ fn write_manifest(
     let (translation, loaded) = translate_with_port_consent(&project, input, port_consent, "prod".into())?;
 
     if args.print_secrets {
-        let secrets = translation.secrets.iter().map(|(name, value)| (name, value.as_str()));
-        output::value(&secret_file::render(secrets));
+        let lines =
+            translation.secrets.iter().map(|(name, value)| env_file::assignment(name.as_str(), value));
+        output::value(&lines.collect::<String>());
         return Ok(());
     }
 
@@ -634,7 +647,7 @@ fn translate_with_port_consent(
     let ports = &translation.ports;
     for number in &input.publish {
         if !ports.iter().any(|port| port.number == *number) {
-            let what = format!("--publish {number}: no service publishes this port beyond 127.0.0.1");
+            let what = format!("--publish {number}: no service publishes this port on all addresses");
             let next = "leave it out; the notes then name the ports that can become public";
             return Err(Failure::usage(what, next).into());
         }

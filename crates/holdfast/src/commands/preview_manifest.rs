@@ -8,15 +8,15 @@ use crate::{
 use holdfast_api::{Code, routes};
 use holdfast_types::Name;
 
-/// The manifest for the environment of the context. Without `--expires` the server says whether that is a preview.
+/// The manifest for the environment of the context, and whether that is a preview. Without `--expires` the server says so.
 pub async fn manifest_for(
     context: &Context,
     mut loaded: Loaded,
     read_for: Target<'_>,
-) -> Result<Loaded, Failure> {
+) -> Result<(Loaded, bool), Failure> {
     if let Target::Env(env) = read_for {
         if !is_preview(context, &loaded.manifest.app).await? {
-            return Ok(loaded);
+            return Ok((loaded, false));
         }
         loaded =
             manifest::load(&loaded.name, &loaded.text, &loaded.home, Target::Preview(env), &loaded.consent)?;
@@ -25,7 +25,7 @@ pub async fn manifest_for(
         "note: a preview takes host names, ports, schedules, backups, namespaces and allow_from only from \
          [environments.preview]",
     );
-    Ok(loaded)
+    Ok((loaded, true))
 }
 
 async fn is_preview(context: &Context, app: &Name) -> Result<bool, Failure> {

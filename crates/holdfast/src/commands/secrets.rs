@@ -14,11 +14,12 @@ use holdfast_api::{
     SecretsRollbackRequest, SecretsStatus, VariableOptions, routes,
 };
 use holdfast_dockerfile::is_for_browsers;
-use holdfast_formats::{
-    dotenv::{self, Variable},
-    without_line_end,
+use holdfast_formats::without_line_end;
+use holdfast_types::{
+    EventKind, Name, SecretKey,
+    env_file::{self, Variable},
+    limits,
 };
-use holdfast_types::{EventKind, Name, SecretKey, limits};
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
@@ -320,7 +321,7 @@ fn still_missing(status: &SecretsStatus) -> String {
 /// Reads the values to set from a dotenv file, or from standard input for `-`.
 pub(super) fn read_dotenv(path: &Path) -> Result<BTreeMap<SecretKey, SecretText>, Failure> {
     let text = text_of(path)?;
-    let variables = dotenv::read(&text).map_err(|fault| invalid_dotenv(path, &fault.to_string()))?;
+    let variables = env_file::read(&text).map_err(|error| invalid_dotenv(path, &error.to_string()))?;
 
     let mut values = BTreeMap::new();
     for Variable { name, text, line, .. } in variables {

@@ -86,7 +86,7 @@ pub async fn run(context: &Context, global: &Global, verb: Option<TokensVerb>) -
     write_progress::print_receipt(context, done).await
 }
 
-async fn whole_id(context: &Context, token: IdArg<TokenId>) -> Result<TokenId, Failure> {
+pub(super) async fn whole_id(context: &Context, token: IdArg<TokenId>) -> Result<TokenId, Failure> {
     let known = async { Ok(context.rows(routes::TOKENS, &[]).await?.iter().map(|row| row.id).collect()) };
     token.resolve("holdfast tokens", known).await
 }

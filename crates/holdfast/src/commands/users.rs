@@ -1,17 +1,19 @@
 //! `users`
 
-use super::{role_scopes::ScopeArgs, second_factor, write_progress};
+use super::{role_scopes::ScopeArgs, second_factor, short_ids::IdArg, tokens_whoami, write_progress};
 use crate::{
     args::{Global, declarations::Uses},
     context::Context,
     failure::Failure,
-    password,
+    password, prompt,
 };
 use clap::Subcommand;
 use holdfast_api::{
-    GrantRequest, PasswordChange, PersonChange, PersonIdentity, PersonRequest, TokenRole, routes,
+    GrantRequest, PasswordChange, PersonChange, PersonIdentity, PersonRemoval, PersonRequest, TokenRole,
+    routes,
 };
-use holdfast_types::Name;
+use holdfast_os::{Clock as _, SystemClock};
+use holdfast_types::{Name, TokenId};
 
 #[derive(Debug, Subcommand)]
 pub enum UsersVerb {
@@ -87,11 +89,19 @@ pub enum UsersVerb {
         #[arg(long)]
         password: bool,
     },
-    /// Delete a user with its sessions and tokens
+    /// Delete a user with its sessions, its tokens, and the tokens that it has made
+    ///
+    /// On a terminal it asks whether to keep each service token that the user has made.
     #[command(add = Uses::WRITE)]
     Delete {
         /// The name of the user
         name: Name,
+        /// Keep this token working; the deleted user may still know its secret. Can be repeated
+        #[arg(long, value_name = "TOKEN")]
+        hand_over: Vec<IdArg<TokenId>>,
+        /// The user with whom the kept tokens end from now on. Default: you
+        #[arg(long, value_name = "USER")]
+        to: Option<Name>,
     },
     /// Change your own password; your sessions and tokens end. Both passwords are prompted for, or read as two lines
     /// from standard input
@@ -142,7 +152,14 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
             let request = GrantRequest { role: None, on: on.required_scopes(context, global).await? };
             context.write(routes::MEMBER_GRANT, &[&name], &request).await?
         }
-        UsersVerb::Delete { name } => context.write(routes::MEMBER_REMOVE, &[&name], &()).await?,
+        UsersVerb::Delete { name, hand_over, to } => {
+            let hand_over = tokens_to_keep(context, &name, hand_over).await?;
+            if hand_over.is_empty() {
+                context.write(routes::MEMBER_REMOVE, &[&name], &()).await?
+            } else {
+                context.write(routes::MEMBER_REMOVAL, &[&name], &PersonRemoval { hand_over, to }).await?
+            }
+        }
 
         UsersVerb::Link { name, issuer, subject } => {
             let identity = PersonIdentity { issuer, subject };
@@ -161,4 +178,34 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
         }
     };
     write_progress::print_receipt(context, done).await
+}
+
+/// The tokens that `--hand-over` names. Without that flag, a terminal is asked about each service token of the user.
+async fn tokens_to_keep(
+    context: &Context,
+    user: &Name,
+    named: Vec<IdArg<TokenId>>,
+) -> Result<Vec<TokenId>, Failure> {
+    let mut kept = Vec::new();
+    for token in named {
+        kept.push(tokens_whoami::whole_id(context, token).await?);
+    }
+    if !kept.is_empty() || !prompt::has_terminal() {
+        return Ok(kept);
+    }
+
+    let now = SystemClock.now();
+    for token in context.rows(routes::TOKENS, &[]).await? {
+        if token.scopes.is_none() || !token.ends_with(user, now) {
+            continue;
+        }
+        let question = format!(
+            "{user} has made the service token {} ({}), and may know its secret. Keep it working? [y/N] ",
+            token.name, token.role
+        );
+        if matches!(prompt::ask(&question)?.to_ascii_lowercase().as_str(), "y" | "yes") {
+            kept.push(token.id);
+        }
+    }
+    Ok(kept)
 }

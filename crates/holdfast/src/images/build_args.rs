@@ -178,6 +178,8 @@ mod tests {
             dockerfile: dockerfile.to_owned(),
             dockerfile_ignore_rules: None,
             context_ignore_rules: String::new(),
+            own_ignore_rules: String::new(),
+            left_out: Default::default(),
             notes: Vec::new(),
         })?;
         Ok(inputs.build.args.iter().map(|(name, value)| format!("{name}={value}")).collect())

@@ -6,6 +6,7 @@
 use crate::consent::{Consent, Thing};
 use globset::{GlobBuilder, GlobMatcher};
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
 };
@@ -15,13 +16,18 @@ pub(super) const IGNORE_FILES: [&str; 2] = [".containerignore", ".dockerignore"]
 
 /// Copies the build context to the new directory `to`. `context` must be a canonical path.
 ///
-/// Skips the paths that `ignore_file` excludes or that `consent` does not allow, and also sockets and pipes. Symbolic
+/// Skips the paths that are `ignored` or `left_out`, or that `consent` does not allow, and also sockets and pipes. Symbolic
 /// links are copied as links.
 ///
 /// # Errors
 /// Fails if a file cannot be read or written. The message names the file.
-pub(super) fn copy(context: &Path, to: &Path, ignore_file: &str, consent: &Consent) -> io::Result<()> {
-    let ignored = Ignored::parse(ignore_file);
+pub(super) fn copy(
+    context: &Path,
+    to: &Path,
+    ignored: &Ignored,
+    left_out: &BTreeSet<PathBuf>,
+    consent: &Consent,
+) -> io::Result<()> {
     fs::create_dir(to)?;
 
     // The parent of `to` is a temporary directory. If it lies inside the context, it must not be copied into itself.
@@ -46,7 +52,7 @@ pub(super) fn copy(context: &Path, to: &Path, ignore_file: &str, consent: &Conse
             } else {
                 ignored.excludes_file(&relative)
             };
-            if is_ignored && !is_ignore_file {
+            if (is_ignored || left_out.contains(&relative)) && !is_ignore_file {
                 continue;
             }
             if path == scratch || !consent.allows(&Thing::Path(path.clone())) {
@@ -86,8 +92,10 @@ fn with_path(path: &Path, error: &io::Error) -> io::Error {
 }
 
 /// The rules of an ignore file, in order. As in Docker, the last one that matches a path or a folder above it decides.
-struct Ignored(Vec<Rule>);
+#[derive(Clone)]
+pub(super) struct Ignored(Vec<Rule>);
 
+#[derive(Clone)]
 struct Rule {
     /// Whether it begins with `!`.
     is_exception: bool,
@@ -98,19 +106,29 @@ struct Rule {
 
 impl Ignored {
     /// Skips patterns that are not valid, because the builder reports them.
-    fn parse(text: &str) -> Self {
+    pub(super) fn parse(text: &str) -> Self {
         let lines = text.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with('#'));
         Self(lines.filter_map(|line| Rule::parse(line.trim())).collect())
     }
 
-    fn excludes_file(&self, path: &Path) -> bool {
+    pub(super) fn excludes_file(&self, path: &Path) -> bool {
         let deciding_rule = self.0.iter().rfind(|rule| rule.matches(path));
         deciding_rule.is_some_and(|rule| !rule.is_exception)
     }
 
     /// Whether a folder is ignored, and no exception can bring back something in it.
-    fn excludes_folder(&self, path: &Path) -> bool {
-        self.excludes_file(path) && !self.0.iter().any(|rule| rule.is_exception && rule.may_match_in(path))
+    pub(super) fn excludes_folder(&self, path: &Path) -> bool {
+        self.excludes_file(path) && !self.may_bring_back_in(path)
+    }
+
+    /// Whether an exception decides about a path.
+    pub(super) fn brings_back(&self, path: &Path) -> bool {
+        self.0.iter().rfind(|rule| rule.matches(path)).is_some_and(|rule| rule.is_exception)
+    }
+
+    /// Whether an exception may match something in a folder.
+    pub(super) fn may_bring_back_in(&self, folder: &Path) -> bool {
+        self.0.iter().any(|rule| rule.is_exception && rule.may_match_in(folder))
     }
 }
 
@@ -154,7 +172,7 @@ mod tests {
         let copied = |to: &str, typed: Vec<String>| {
             let consent = Consent::new(&shop, &Grants { typed, ..Grants::default() });
             let to = dir.path().join(to);
-            copy(&shop, &to, "/target\n!.git", &consent).expect("copied");
+            copy(&shop, &to, &Ignored::parse("/target\n!.git"), &BTreeSet::new(), &consent).expect("copied");
             names.map(|name| to.join(name).exists())
         };
         assert_eq!(copied("plain", Vec::new()), [true, false, false, false]);

@@ -1,8 +1,9 @@
 //! All that a build reads on this machine. The paths are resolved once, so the builder gets what the user was asked about.
 
 use super::{
-    build_context::{self, IGNORE_FILES},
+    build_context::{self, IGNORE_FILES, Ignored},
     file_sync::Recipe,
+    private_files::{self, Private},
 };
 use crate::{
     consent::{Consent, OWN_VARIABLES},
@@ -18,6 +19,7 @@ use holdfast_dockerfile::{
 use holdfast_manifest::deployed_image;
 use holdfast_types::manifest::Manifest;
 use std::{
+    collections::BTreeSet,
     fmt::Display,
     io,
     path::{Path, PathBuf},
@@ -41,6 +43,10 @@ pub(super) struct Inputs {
     pub(super) context_ignore_rules: String,
     /// If the Dockerfile was generated: what was recognised, and what was assumed.
     pub(super) notes: Vec<String>,
+    /// The ignore rules that the project has written itself.
+    pub(super) own_ignore_rules: String,
+    /// The paths that are not copied although no rule excludes them.
+    pub(super) left_out: BTreeSet<PathBuf>,
 }
 
 /// The deployed image of the first process or task that gets the image `reference` from a new manifest.
@@ -120,14 +126,15 @@ impl Inputs {
             _ => String::new(),
         };
 
+        let mut own_rules = dockerfile_ignore_rules.clone();
+        if own_rules.is_none() && !ignore_files.is_empty() {
+            own_rules = Some(ignore_files.join("\n"));
+        }
+        let mut own_ignore_rules = own_rules.clone().unwrap_or_default();
         if dockerfile.starts_with(GENERATED_HEADER) {
-            let mut own_rules = dockerfile_ignore_rules;
-            if own_rules.is_none() && !ignore_files.is_empty() {
-                own_rules = Some(ignore_files.join("\n"));
-            }
-            let rules = rules_of_generated(&dockerfile, own_rules)
-                + &rules_of_member(&context, &app_directory, consent)?;
-            dockerfile_ignore_rules = Some(rules);
+            let member_rules = rules_of_member(&context, &app_directory, consent)?;
+            dockerfile_ignore_rules = Some(rules_of_generated(&dockerfile, own_rules) + &member_rules);
+            own_ignore_rules += &format!("\n{member_rules}");
         }
         Ok(Self {
             build: build.clone(),
@@ -136,7 +143,29 @@ impl Inputs {
             dockerfile_ignore_rules,
             context_ignore_rules,
             notes,
+            own_ignore_rules,
+            left_out: BTreeSet::new(),
         })
+    }
+
+    /// Keeps the private files of a working copy out of the build. Returns a note that lists them, if there are any.
+    pub(super) fn leave_out_private_files(&mut self, is_preview: bool) -> Result<Option<String>, Failure> {
+        let private = if self.dockerfile.starts_with(GENERATED_HEADER) {
+            Private::AllFor(&self.dockerfile)
+        } else if is_preview {
+            Private::EnvFiles
+        } else {
+            return Ok(None);
+        };
+
+        let own = Ignored::parse(&self.own_ignore_rules);
+        self.left_out = private_files::find(&self.context, private, &self.ignored(), &own)
+            .map_err(|error| unreadable(&self.context, &error))?;
+        Ok(private_files::note(&self.left_out, private))
+    }
+
+    fn ignored(&self) -> Ignored {
+        Ignored::parse(self.dockerfile_ignore_rules.as_ref().unwrap_or(&self.context_ignore_rules))
     }
 
     /// The value of `--secret` for each secret of a build on this machine. Notes those that need consent.
@@ -165,15 +194,16 @@ impl Inputs {
     /// Copies what the build may see into a temporary directory, and returns the path of that copy.
     pub(super) fn copy_context(&self, scratch: &Path, consent: &Consent) -> Result<PathBuf, Failure> {
         let copy = scratch.join("context");
-        let ignored = self.dockerfile_ignore_rules.as_ref().unwrap_or(&self.context_ignore_rules);
-        build_context::copy(&self.context, &copy, ignored, consent).map_err(|error| {
-            let what = format!("the context of the build cannot be copied: {error}");
-            Failure::new(
-                Code::BuildFailed,
-                what,
-                "name what the build does not need in .dockerignore, or set TMPDIR for more room",
-            )
-        })?;
+        build_context::copy(&self.context, &copy, &self.ignored(), &self.left_out, consent).map_err(
+            |error| {
+                let what = format!("the context of the build cannot be copied: {error}");
+                Failure::new(
+                    Code::BuildFailed,
+                    what,
+                    "name what the build does not need in .dockerignore, or set TMPDIR for more room",
+                )
+            },
+        )?;
         Ok(copy)
     }
 }

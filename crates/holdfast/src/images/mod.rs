@@ -26,6 +26,7 @@ mod file_sync;
 mod folder_layers;
 mod layers;
 mod mount_flag;
+mod private_files;
 mod push;
 mod remote;
 
@@ -204,6 +205,21 @@ impl Sources {
             Source::Cluster(_) | Source::Build(..) => {}
         }
         source
+    }
+
+    /// Keeps the private files of the working copy out of the builds, and returns a note for each that has some.
+    ///
+    /// # Errors
+    /// The context of a build cannot be read.
+    pub fn leave_out_private_files(&mut self, is_preview: bool) -> Result<Vec<String>, Failure> {
+        let mut notes = Vec::new();
+        for source in self.images.values_mut() {
+            if let Source::Build(inputs, _) = source {
+                notes.extend(inputs.leave_out_private_files(is_preview)?);
+            }
+        }
+        notes.dedup();
+        Ok(notes)
     }
 
     /// What was recognised and assumed for the builds that have no Dockerfile.

@@ -500,6 +500,7 @@ impl Project {
             deployed: Default::default(),
             named_paths: self.named_paths.clone(),
             settings: self.settings.settings.clone(),
+            purpose: Default::default(),
         }
     }
 }

@@ -5,7 +5,7 @@
 mod detail;
 mod progress;
 mod table;
-mod terminal;
+pub(crate) mod terminal;
 mod text_width;
 mod wrap;
 

@@ -67,6 +67,7 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
         instance_range: args.instances.instance_range,
         edges: args.instances.edges,
         services: args.instances.services,
+        preview_networks: args.egress.egress_allow.iter().copied().map(Into::into).collect(),
         registries: args.egress.registries()?,
         logs_to: args.instances.logs_to,
         without_user_namespaces: if args.instances.allow_without_user_namespaces {

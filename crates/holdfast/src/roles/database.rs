@@ -33,7 +33,7 @@ impl DatabaseArgs {
 
     /// The `stored` database with the given changes. A new URL without a password keeps the stored one.
     pub fn target(&self, stored: Option<Target>) -> Result<Option<Target>, Failure> {
-        let parsed = self.log.as_deref().map(Target::parse).transpose();
+        let parsed = self.log.as_deref().map(|url| Target::from_input(url, stored.as_ref())).transpose();
         let parsed =
             parsed.map_err(|why| Failure::usage(format!("invalid URL of the database: {why}"), EXAMPLE))?;
         let Some(mut target) = parsed.or(stored.clone()) else {

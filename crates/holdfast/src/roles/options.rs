@@ -122,8 +122,8 @@ impl MasterKeyArgs {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Egress options")]
 pub struct EgressArgs {
-    /// A network outside of the internet that webhooks, registries and login providers can be in, as in 10.1.0.0/16. Can
-    /// be repeated
+    /// A network outside of the internet that webhooks, registries and login providers can be in, and that previews may
+    /// connect to, as in 10.1.0.0/16. Can be repeated
     #[arg(long, env = "HOLDFAST_EGRESS_ALLOW", value_name = "NETWORK", value_delimiter = ',')]
     pub egress_allow: Vec<Network>,
     /// A TOML file with settings of registries: certificate authorities, mirrors, plain HTTP

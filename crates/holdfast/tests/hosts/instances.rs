@@ -22,7 +22,7 @@ const IPV4_ONLY: u16 = 9000;
 const DNSMASQ: u16 = 5353;
 const UDP_ROUTES: [u16; 2] = [15_353, 15_354];
 /// The types of DNS records.
-const A: u8 = 1;
+pub(super) const A: u8 = 1;
 pub const AAAA: u8 = 28;
 
 /// A running instance.
@@ -43,6 +43,19 @@ impl Instance {
         })
     }
 
+    /// The instance of a process in an environment of `shop`.
+    pub(super) fn of_process(hosts: &Hosts, env: &str, process: &str) -> Outcome<Self> {
+        let rows = hosts.json(&["ps", "--app", "shop", "--env", env])?;
+        let row =
+            rows.as_array().into_iter().flatten().find(|row| row["process"] == process).expect("it runs");
+        let (_, running) =
+            hosts.running_app("shop").into_iter().find(|(_, it)| row["id"] == *it.instance).expect("found");
+        Ok(Self {
+            pid: running.main().pid,
+            address: row["address"].as_str().expect("text").parse().expect("valid"),
+        })
+    }
+
     fn inside<T: Send>(self, act: impl FnOnce() -> T + Send) -> T {
         let there = move || {
             let namespace = fs::File::open(format!("/proc/{}/ns/net", self.pid)).expect("it runs");
@@ -52,7 +65,7 @@ impl Instance {
         std::thread::scope(|scope| scope.spawn(there).join().expect("it does not panic"))
     }
 
-    fn connect(self, to: impl Into<SocketAddr>, timeout: Duration) -> Result<(), ErrorKind> {
+    pub(super) fn connect(self, to: impl Into<SocketAddr>, timeout: Duration) -> Result<(), ErrorKind> {
         let to = to.into();
         self.inside(|| TcpStream::connect_timeout(&to, timeout)).map(drop).map_err(|error| error.kind())
     }

@@ -2,6 +2,7 @@
 //!
 //! Needs root and the packages of `make setup`.
 
+mod confinement;
 mod drain;
 mod edges;
 mod host_loss;

@@ -26,9 +26,9 @@ fn rejects_unusable_databases_and_hides_the_password() {
     let foreign = verify_full(&fixture, "other.pem", &Authority::new().expect("an authority"));
 
     init_refused(&fixture, &owner.replace('@', "-wrong@")).stderr_has(&["password authentication failed"]);
-    init_refused(&fixture, &format!("{owner}?{foreign}")).stderr_has(&["invalid peer certificate"]);
+    init_refused(&fixture, &format!("{owner}&{foreign}")).stderr_has(&["does not trust the issuer"]);
     let other_name = owner.replace(&primary.ip().to_string(), "127.0.0.1");
-    init_refused(&fixture, &format!("{other_name}?{verified}")).stderr_has(&["not valid for name"]);
+    init_refused(&fixture, &format!("{other_name}&{verified}")).stderr_has(&["not valid for name"]);
     fixture.primary.set("fsync", "off").expect("set");
     init_refused(&fixture, &owner).stderr_has(&["fsync = off"]);
     fixture.primary.set("fsync", "on").expect("set");
@@ -60,7 +60,7 @@ fn rejects_unusable_databases_and_hides_the_password() {
         "openssl req -new -key key.pem -subj /CN=db | openssl x509 -req -key key.pem -out manual.pem";
     run(Command::new("sh").args(["-ec", recipe]).current_dir(fixture.primary.data())).success();
     fixture.primary.set("ssl_cert_file", "manual.pem").expect("set");
-    assert_up_hides_password(&fixture, &format!("{owner}?sslmode=require"));
+    assert_up_hides_password(&fixture, &format!("{owner}&sslmode=no-verify"));
     // Data directories, logs and contexts. The first server reads the file that it was given.
     let found = run(Command::new("grep").args(["-rlF", PASSWORD]).current_dir(fixture.cluster.dir()));
     let mut files: Vec<&str> = found.stdout.lines().collect();

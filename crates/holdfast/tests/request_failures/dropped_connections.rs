@@ -302,7 +302,7 @@ async fn call(client: &Client, trial: Trial, image: &str, prepared: &str) -> Res
                 routes::ROLLBACK,
                 params,
                 id,
-                &RollbackRequest { release: Some("1".into()), with_secrets: false },
+                &RollbackRequest { release: Some("1".into()), with_secrets: false, reopen: false },
             )
             .await
             .map(gone),

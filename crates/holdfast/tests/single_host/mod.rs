@@ -9,6 +9,7 @@ mod config;
 mod deletion;
 mod dns_and_nat64;
 mod egress;
+mod exposure;
 mod images;
 mod logs;
 mod memory_caps;

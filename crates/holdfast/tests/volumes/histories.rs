@@ -136,7 +136,8 @@ impl History {
                 .build(&cluster.layout(), &version)?;
         }
 
-        let mut history = Self { forge: None, cluster, sleeps, version: 0, releases: BTreeMap::new(), written: 0 };
+        let mut history =
+            Self { forge: None, cluster, sleeps, version: 0, releases: BTreeMap::new(), written: 0 };
         history.apply()?;
         history.check()?;
         Ok(history)
@@ -177,7 +178,9 @@ processes.web = {{ memory = '64Mi', ports = [8080] }}
 
         let root = checkout.dir.join("root");
         let _is_the_first_push = fs::remove_dir_all(&root);
-        run(Command::new("umoci").args(["raw", "unpack", "--image", &self.image()["oci:".len()..]]).arg(root))?;
+        run(Command::new("umoci")
+            .args(["raw", "unpack", "--image", &self.image()["oci:".len()..]])
+            .arg(root))?;
         checkout.write("Dockerfile", "FROM scratch\nCOPY root /\nCMD [\"/app/start.sh\"]\n");
         checkout.write("holdfast.toml", self.manifest("{ build.context = '.' }"));
         client.inside(|| checkout.push("change"));
@@ -185,7 +188,9 @@ processes.web = {{ memory = '64Mi', ports = [8080] }}
         if is_connected {
             return self.run(&["git", "deploy"]);
         }
-        client.inside(|| gitea.api("PATCH", &format!("/repos/team/{APP}"), &serde_json::json!({"private": false})));
+        client.inside(|| {
+            gitea.api("PATCH", &format!("/repos/team/{APP}"), &serde_json::json!({"private": false}))
+        });
         self.run(&["git", "connect", &format!("{}/team/{APP}.git", gitea::URL)])
     }
 

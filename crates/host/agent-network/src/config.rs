@@ -1,6 +1,6 @@
 //! Settings of the network of instances.
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use std::net::{Ipv6Addr, SocketAddr};
 
 /// What an operator has set for the network of a host's instances.
@@ -12,4 +12,6 @@ pub struct NetworkConfig {
     pub edges: Vec<Ipv6Addr>,
     /// TCP services of the host that instances may connect to.
     pub services: Vec<SocketAddr>,
+    /// The private networks that previews and their builds may connect to.
+    pub preview_networks: Vec<IpNet>,
 }

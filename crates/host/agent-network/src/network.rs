@@ -6,8 +6,8 @@ use crate::{
     dns::{Entry, Table},
     edge_address::{EDGE_IPV4, EDGE_IPV6, http_ports},
     firewall::{
-        self, Access, Firewall, RouteMonitor, cross_host_rules::RemoteAccess, refusals,
-        service_balancing::Services,
+        self, Access, Firewall, RouteMonitor, confinement::Confined, cross_host_rules::RemoteAccess,
+        refusals, service_balancing::Services,
     },
     ipam::{AddressPool, RangeError},
     nat64::Translation,
@@ -303,7 +303,7 @@ impl Network {
         let remote = RemoteAccess::of(plan, &local);
         let pairs = self.addresses.pairs(&plan.allowed);
         let hosts = plan.remote.hosts.clone();
-        Access { pairs, servers, hosts, remote, services }
+        Access { pairs, servers, hosts, remote, services, confined: Confined::of(plan, &local) }
     }
 
     /// The translation for other clients, and the one for edges.

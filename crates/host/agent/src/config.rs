@@ -29,6 +29,8 @@ pub struct Config {
     pub edges: Vec<Ipv6Addr>,
     /// TCP services of the host that instances may connect to.
     pub services: Vec<SocketAddr>,
+    /// The private networks that previews and their builds may connect to.
+    pub preview_networks: Vec<ipnet::IpNet>,
     /// Settings of registries, and the egress policy for them.
     pub registries: Registries,
     /// External receivers of the output of instances.

@@ -122,6 +122,8 @@ pub struct Route {
     pub is_stopped: bool,
     /// Whether its requests wait for a later plan, because its environment moves.
     pub is_paused: bool,
+    /// Whether search engines are told to leave its pages out.
+    pub is_unlisted: bool,
     /// Present if its environment may sleep.
     pub waker: Option<Arc<Waker>>,
     /// The instances that its ranges may admit.
@@ -299,6 +301,7 @@ impl Table {
                 maintenance: plan.maintenance.get(&route.env).cloned(),
                 is_stopped: route.is_stopped,
                 is_paused: route.is_paused,
+                is_unlisted: route.is_unlisted,
                 waker,
                 own_instances: OwnInstances::of(route),
                 backends: own_backends,
@@ -340,6 +343,20 @@ impl Table {
                 self.wildcards.get(parent).map(Named::Http)
             }
         }
+    }
+
+    /// Whether all pages of a host are those of one environment.
+    pub fn is_host_of(&self, name: &HostName, env: EnvId) -> bool {
+        matches!(self.by_name(name), Some(Named::Http(paths)) if paths.iter().all(|route| route.env == env))
+    }
+
+    /// The hosts that have a login and only pages of this environment, without wildcards.
+    pub fn login_hosts_of(&self, env: EnvId) -> BTreeSet<HostName> {
+        let routes = self.routes.values().filter(|route| route.env == env && route.rules.login);
+        routes
+            .filter_map(|route| route.matches.host()?.exact())
+            .filter(|host| self.is_host_of(host, env))
+            .collect()
     }
 
     pub fn by_id(&self, id: RouteId) -> Option<&Route> {

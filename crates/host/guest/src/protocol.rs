@@ -121,6 +121,9 @@ pub struct App {
     pub mounts: Vec<Mount>,
     /// Below `/proc`.
     pub read_only: Vec<PathBuf>,
+    /// Whether the app can write only to its mounts.
+    #[serde(default)]
+    pub is_root_read_only: bool,
     /// Settings of its network namespace.
     pub sysctl: BTreeMap<String, String>,
     /// The app's memory limit in bytes.

@@ -1,8 +1,8 @@
 //! Verifies certificates with the authorities of this machine and configured ones. The error for an unknown authority has its
-//! name.
+//! name. A server may also show one of those certificates itself, as curl and browsers allow.
 
 use rustls::{
-    CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
 };
@@ -48,13 +48,33 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError
 
 /// The verifier of the platform, with better messages.
 #[derive(Debug)]
-pub(crate) struct Verifier(rustls_platform_verifier::Verifier);
+pub struct Verifier {
+    platform: rustls_platform_verifier::Verifier,
+    more: Vec<CertificateDer<'static>>,
+}
 
 impl Verifier {
     /// Reads the authorities of the machine, which takes some time.
-    pub(crate) fn new(more: &[CertificateDer<'static>]) -> Result<Self, Error> {
+    ///
+    /// # Errors
+    /// There are none, or one of `more` is invalid.
+    pub fn new(more: &[CertificateDer<'static>]) -> Result<Self, Error> {
         let provider = Arc::new(holdfast_tls::provider());
-        rustls_platform_verifier::Verifier::new_with_extra_roots(more.to_vec(), provider).map(Self)
+        let platform = rustls_platform_verifier::Verifier::new_with_extra_roots(more.to_vec(), provider)?;
+        Ok(Self { platform, more: more.to_vec() })
+    }
+
+    /// The configuration of a client that uses it.
+    pub fn into_config(self) -> ClientConfig {
+        holdfast_tls::client_builder()
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(self))
+            .with_no_client_auth()
+    }
+
+    fn is_authority(&self, certificate: &CertificateDer<'_>) -> bool {
+        let is_in = |all: &[CertificateDer<'_>]| all.iter().any(|trusted| **trusted == **certificate);
+        is_in(&self.more) || is_in(&rustls_native_certs::load_native_certs().certs)
     }
 }
 
@@ -67,16 +87,20 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let result = self.0.verify_server_cert(certificate, chain, name, ocsp, now);
-        result.map_err(|error| match error {
-            Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+        match self.platform.verify_server_cert(certificate, chain, name, ocsp, now) {
+            // `openssl req -x509` marks its certificate as an authority, which webpki refuses after it has checked the dates.
+            Err(Error::InvalidCertificate(CertificateError::Other(_))) if self.is_authority(certificate) => {
+                rustls::client::verify_server_name(&certificate.try_into()?, name)?;
+                Ok(ServerCertVerified::assertion())
+            }
+            Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
                 // The last one in the chain is the closest to the authority.
                 let issuer =
                     issuer(chain.last().unwrap_or(certificate)).unwrap_or_else(|| "an authority".into());
-                Error::Other(OtherError(Arc::new(Untrusted { issuer })))
+                Err(Error::Other(OtherError(Arc::new(Untrusted { issuer }))))
             }
-            other => other,
-        })
+            result => result,
+        }
     }
 
     fn verify_tls12_signature(
@@ -85,7 +109,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
+        self.platform.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -94,11 +118,11 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
+        self.platform.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.platform.supported_verify_schemes()
     }
 }
 

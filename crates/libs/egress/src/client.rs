@@ -6,7 +6,7 @@ use crate::{
     policy::PortKind,
     private_ranges::{is_inside, is_private},
 };
-use holdfast_types::with_dates;
+use holdfast_types::tls_in_words;
 use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 use parking_lot::Mutex;
@@ -223,10 +223,7 @@ impl Client {
 /// TLS without session resumption: the address of a name can change, and data of the previous server must not be sent to the
 /// new one.
 fn tls(authorities: &[CertificateDer<'static>]) -> Result<ClientConfig, String> {
-    let verifier = Verifier::new(authorities).map_err(|error| error.to_string())?;
-    let config =
-        holdfast_tls::client_builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = config.with_no_client_auth();
+    let mut config = Verifier::new(authorities).map_err(|error| error_chain(&error))?.into_config();
     config.resumption = Resumption::disabled();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
@@ -326,7 +323,7 @@ pub fn error_chain(error: &dyn Error) -> String {
         }
         next = cause.source();
     }
-    with_dates(&text)
+    tls_in_words(&text)
 }
 
 #[cfg(test)]

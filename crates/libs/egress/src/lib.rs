@@ -16,7 +16,7 @@ mod connection_thread;
 mod policy;
 mod private_ranges;
 
-pub use certificates::{PemError, Untrusted, certificates};
+pub use certificates::{PemError, Untrusted, Verifier, certificates};
 pub use client::{Client, Refused, address, error_chain};
 pub use connection_thread::send;
 pub use policy::Policy;

@@ -78,8 +78,8 @@ pub struct ReleaseManifest {
     pub release: u64,
     /// The manifest as it was applied, with generated host names. Secrets are references.
     pub manifest: Manifest,
-    /// Whether each mounted file has [`HIDDEN_FILE`] in place of its content, because the caller may not run commands in
-    /// the environment.
+    /// Whether each mounted file has [`HIDDEN_FILE`] in place of its content, and each `hidden` key has `(hidden)`, because
+    /// the caller may not run commands in the environment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub are_files_hidden: bool,
 }

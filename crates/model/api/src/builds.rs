@@ -59,9 +59,9 @@ pub struct BuildJob {
     /// Whether the server answers [`BuildCall::Urls`]. One of version 1.0 does not.
     #[serde(default)]
     pub has_urls: bool,
-    /// Whether the server reads `pull` in a manifest. One of version 1.1 does not.
+    /// Whether the server reads the keys of a manifest that are new in version 1.2.
     #[serde(default)]
-    pub has_pull_policies: bool,
+    pub has_keys_of_1_2: bool,
     /// How the environment's release was built, if a commit is built. A new preview has that of its connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<crate::built_release::BuiltRelease>,
@@ -108,6 +108,9 @@ pub struct CommitApply {
     /// The secrets of the environment that its builds get.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub build_secrets: BTreeSet<SecretKey>,
+    /// The processes and tasks that need a file of variables which the commit lacks, each with the path of that file.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub missing_env_files: BTreeMap<Name, String>,
 }
 
 /// What an agent asks or reports for a build.

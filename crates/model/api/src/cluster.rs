@@ -65,6 +65,9 @@ pub struct DatabaseRow {
     pub url: String,
     /// Whether an acknowledged write would survive its failover.
     pub durability: Durability,
+    /// Whether the responding member accepts any certificate of a database on another machine.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unverified: bool,
     /// Why the responding member cannot use it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

@@ -459,6 +459,9 @@ pub struct RollbackRequest {
     /// Also restores the secrets and variables with which that release last served.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_secrets: bool,
+    /// Also removes the logins, passwords and allowed ranges that routes have got since that release.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reopen: bool,
 }
 
 /// The release of a planned rollback.
@@ -467,6 +470,9 @@ pub struct RollbackQuery {
     /// The release to roll back to, like `release` of [`RollbackRequest`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
+    /// Like `reopen` of [`RollbackRequest`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reopen: bool,
 }
 
 /// The changes that a rollback would make; nothing has changed yet.

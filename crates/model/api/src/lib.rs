@@ -211,8 +211,8 @@ pub use tasks::{
 pub use tokens::{OwnTokenRequest, TokenRequest, TokenRow};
 pub use undelete::{DeletedRow, PurgeRequest, UndeleteRequest};
 pub use users::{
-    LoginAnswer, LoginRequest, Password, PasswordChange, PersonChange, PersonIdentity, PersonRequest,
-    PersonRow,
+    LoginAnswer, LoginRequest, Password, PasswordChange, PersonChange, PersonIdentity, PersonRemoval,
+    PersonRequest, PersonRow,
 };
 pub use visits::{Visit, VisitQuery, VisitTicket};
 pub use volumes::{

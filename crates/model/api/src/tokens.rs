@@ -56,6 +56,9 @@ pub struct TokenRow {
     /// The user who owns the token, if it is not a program's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Name>,
+    /// The user whose deletion revokes the token of a program.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maker: Option<Name>,
     /// The token's scopes, if it is a service principal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<String>>,
@@ -86,6 +89,7 @@ impl Listed for TokenRow {
             (None, Some(scopes)) => Cell::text(format!("service: {}", scopes.join(", "))),
             (None, None) => Cell::None,
         }),
+        ("Made by", |token, _| token.maker.as_ref().map_or(Cell::None, Cell::text)),
         ("Created", |token, _| Cell::Time(token.created)),
         ("Expires", |token, _| token.expires.map_or(Cell::text("never"), Cell::Time)),
         ("State", |token, now| Cell::State(token.state(now))),
@@ -93,11 +97,16 @@ impl Listed for TokenRow {
     ];
 
     fn wide_columns(_: &[Self]) -> &'static [&'static str] {
-        &["Created"]
+        &["Made by", "Created"]
     }
 }
 
 impl TokenRow {
+    /// Whether it is valid, and the deletion of this user would revoke it.
+    pub fn ends_with(&self, user: &Name, now: Timestamp) -> bool {
+        self.maker.as_ref() == Some(user) && self.state(now).class == StateClass::Good
+    }
+
     /// Whether the token is accepted at this time.
     pub fn state(&self, now: Timestamp) -> StateLabel {
         match self.expires {

@@ -4,7 +4,7 @@ use crate::{
     RoleRow, TokenRole,
     pagination::{Cell, Column, Listed},
 };
-use holdfast_types::{DurationMs, Name, PersonId, RoleScope, Timestamp};
+use holdfast_types::{DurationMs, Name, PersonId, RoleScope, Timestamp, TokenId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -115,6 +115,18 @@ pub struct PersonChange {
     /// The new password. Sessions opened with the old one end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<Password>,
+}
+
+/// Delete a user, and keep some of the tokens that this user has made.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PersonRemoval {
+    /// The tokens that go on working. The deleted user may still know their secrets.
+    #[serde(default)]
+    pub hand_over: Vec<TokenId>,
+    /// The user with whom they end from now on. Absent means the caller.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<Name>,
 }
 
 /// A user of an org.

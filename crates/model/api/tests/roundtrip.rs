@@ -177,7 +177,7 @@ proptest! {
         });
         same(ScaleRequest { process: seed.name.clone(), replicas: seed.small(), others: Default::default() });
         same(RestartRequest { process: seed.maybe(seed.name.clone()) });
-        same(RollbackRequest { release: seed.maybe(seed.text.clone()), with_secrets: true });
+        same(RollbackRequest { release: seed.maybe(seed.text.clone()), with_secrets: true, reopen: false });
         same(DeployRequest { image: seed.text.clone(), process: seed.maybe(seed.name.clone()) });
         same(Receipt {
             request_id: RequestId::from_u128(seed.bits), outcome: Outcome::Executed, event: EventId::new(seed.n),
@@ -329,6 +329,7 @@ proptest! {
             expires_in: DurationMs::from_ms(seed.n), scopes: seed.maybe(vec![seed.text.clone()]),
         });
         same(TokenRow {
+            maker: None,
             id: TokenId::from_u128(seed.bits), name: seed.name.clone(), role: TokenRole::Owner, roles: Vec::new(), org: None,
             created: Timestamp::from_ms(seed.n), expires: seed.some.then_some(Timestamp::from_ms(seed.n)), revoked: seed.some,
             member: seed.maybe(seed.name.clone()), scopes: seed.maybe(vec![seed.text.clone()]),
@@ -465,7 +466,7 @@ installer: Default::default(),
         });
         for failover in [Failover::Automatic, Failover::Operator] {
             same(ClusterStatus {
- database: Some(holdfast_api::DatabaseRow { url: "postgres://db/log".into(), durability: holdfast_api::Durability::NoStandby, error: None }),
+ database: Some(holdfast_api::DatabaseRow { url: "postgres://db/log".into(), is_unverified: false, durability: holdfast_api::Durability::NoStandby, error: None }),
                 cluster: seed.text.clone(), fingerprint: seed.maybe(seed.text.clone()), own: node, failover, leader: seed.maybe(node),
                 epoch: Epoch::new(seed.n), term: Term::new(seed.n), quorum: seed.some,
                 head: EventId::new(seed.n), members: vec![member.clone()], refused: seed.maybe(refused.clone()),

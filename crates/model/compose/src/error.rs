@@ -26,7 +26,8 @@ pub enum LoadError {
     PastedTooLarge,
     /// The value of a variable, at this line of a file, cannot be interpolated.
     #[error(
-        "the value of {name} at {file}:{line} needs a variable that is not set; if its $ is text, use single quotes"
+        "the value of {name} at {file}:{line} needs a variable that is not set; if its $ belongs to the value, put the value \
+         in single quotes, or write $$ for each $"
     )]
     InvalidVariable { name: String, file: String, line: usize },
     /// `COMPOSE_FILE` lists too many paths, or refers to a password.

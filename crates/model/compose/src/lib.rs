@@ -17,6 +17,7 @@ mod bound_volumes;
 mod build_keys;
 mod choice;
 mod dockerfile_reader;
+mod environment;
 mod error;
 mod extension;
 mod file_kind;
@@ -30,8 +31,10 @@ mod passwords;
 mod pasted;
 mod plain;
 mod ports;
+mod preview_values;
 mod project;
 mod pull_policy;
+mod sandbox;
 mod service;
 mod untranslated_keys;
 mod value_syntax;
@@ -109,6 +112,25 @@ pub struct Input<'a> {
     pub named_paths: Vec<String>,
     /// What the user has chosen for a generated Dockerfile.
     pub settings: Settings,
+    /// What the manifest is for.
+    pub purpose: Purpose,
+}
+
+/// What a translated manifest is for.
+#[derive(Clone, Debug, Default)]
+pub enum Purpose {
+    /// It is deployed with the project's values.
+    #[default]
+    Deploy,
+    /// It is saved in the project, where it may be committed.
+    Save,
+    /// It is deployed as a preview, which gets the project's secrets only if the user names them.
+    Preview {
+        /// The variables that the user has named.
+        secrets: BTreeSet<String>,
+        /// Whether the user has named [`Input::env_files`].
+        has_named_env_files: bool,
+    },
 }
 
 /// The routes and volumes of an environment, which a translation does not take away unasked.
@@ -153,6 +175,8 @@ pub struct Translation {
     pub ports: Vec<Port>,
     /// The files other than Compose files that were used. Naming them in [`Input::named_paths`] chooses them again.
     pub files: Vec<String>,
+    /// The processes and tasks that need a file of variables which a commit lacks, each with the path of that file.
+    pub missing_env_files: BTreeMap<Name, String>,
     /// Where each line of the text comes from.
     origins: Vec<At>,
 }
@@ -207,6 +231,8 @@ pub enum Topic {
     PrivatePort,
     /// The project lacks a file of variables.
     MissingEnvFile,
+    /// A preview does not get some values of the project.
+    PreviewValues,
     /// Other files than the translated ones could describe the app.
     ChosenFiles,
     /// The user has to choose.
@@ -222,6 +248,7 @@ impl Message {
             Topic::MissingValues
             | Topic::PrivatePort
             | Topic::MissingEnvFile
+            | Topic::PreviewValues
             | Topic::ChosenFiles
             | Topic::Question(_)
             | Topic::Other => None,
@@ -251,6 +278,7 @@ pub fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
 }
 
 fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Message>> {
+    translator.prepare_preview();
     let Some(root) = translator.load_compose_files() else { return Err(translator.errors) };
     let project = translator.select(root);
     translator.refuse_missing_env_files(&project);
@@ -296,6 +324,8 @@ struct Translator<'a> {
     is_pasted: bool,
     variables: variables::Variables,
     secrets: passwords::Secrets,
+    preview: preview_values::PreviewValues,
+    missing_env_files: BTreeMap<Name, String>,
     /// The process and the port behind each of Coolify's names for a route.
     addresses: BTreeMap<String, ports::Address>,
     ports: Vec<Port>,
@@ -317,6 +347,8 @@ impl<'a> Translator<'a> {
             is_pasted: false,
             variables: variables::Variables::default(),
             secrets: passwords::Secrets::default(),
+            preview: preview_values::PreviewValues::default(),
+            missing_env_files: BTreeMap::new(),
             addresses: BTreeMap::new(),
             ports: Vec::new(),
             volume_folders: None,
@@ -394,6 +426,8 @@ pub fn process_of_service(service: &str) -> Option<Name> {
     if is_valid && has_word { Some(name_of(service)) } else { None }
 }
 
+#[cfg(test)]
+mod exposure_tests;
 #[cfg(test)]
 mod tests;
 mod toml_tree;

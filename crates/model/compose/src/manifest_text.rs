@@ -2,7 +2,7 @@
 
 use crate::{
     Message, Translation, Translator,
-    passwords::{MARK, Usage, has_word},
+    passwords::{MARK, Usage, has_literal, has_word},
     toml_tree::{Key, TOP, Table, Toml},
     translated_service::Service,
     yaml::At,
@@ -80,7 +80,9 @@ impl Workload<'_> {
     /// Whether this workload stays the same if it is `like` one that has this key.
     fn can_inherit(&self, key: &KeyText) -> bool {
         match key.name.as_str() {
-            "image" | "image.build" | "tmpfs" | "extra_hosts" | "placement" => self.keys.contains(key),
+            "image" | "image.build" | "tmpfs" | "extra_hosts" | "placement" | "sandbox" => {
+                self.keys.contains(key)
+            }
             name => has_word(NOT_INHERITED, name) || has_key(&self.keys, name),
         }
     }
@@ -117,6 +119,26 @@ impl Workload<'_> {
             out.push((format!("{prefix}{text}"), at.clone()));
         }
     }
+}
+
+/// The key `hidden`, which lists where a service has text from a file of variables; none if it has none.
+fn hidden_key(service: &Service) -> Option<Key> {
+    let is_private =
+        |key: &&Key| key.at.has_private_text && key.value.templates().into_iter().any(has_literal);
+
+    let mut paths = Vec::new();
+    for key in service.keys.iter().filter(is_private) {
+        match key.name.as_str() {
+            "command" | "args" => paths.push(key.name.clone()),
+            "health" => paths.push("health.command".to_owned()),
+            _ => {}
+        }
+    }
+    paths.extend(service.env.iter().filter(is_private).map(|key| format!("env.{}", key.name)));
+
+    let is_wanted = !paths.is_empty() && !service.has("hidden");
+    is_wanted
+        .then(|| Key::new("hidden", Toml::List(paths.into_iter().map(Toml::Text).collect()), &service.at))
 }
 
 fn has_key(keys: &[KeyText], name: &str) -> bool {
@@ -159,6 +181,7 @@ impl Translator<'_> {
         let referenced: BTreeSet<SecretKey> =
             out.iter().chain(&later_tables).flat_map(|(text, _)| secret_reference::names(text)).collect();
         self.secrets.keep_only(&referenced);
+        self.note_preview_values(at);
 
         // `[secrets]` combines the generated secrets with the keys that the user has declared in `x-holdfast`.
         let declared = tables.iter().find(|table| table.heading == SECRETS);
@@ -196,6 +219,7 @@ impl Translator<'_> {
             notes: self.notes,
             ports: self.ports,
             files: Vec::new(),
+            missing_env_files: self.missing_env_files,
             origins,
         })
     }
@@ -204,7 +228,8 @@ impl Translator<'_> {
     fn write_workloads(&mut self, services: &[Service], out: &mut Vec<(String, At)>) {
         let mut workloads: Vec<Workload<'_>> = Vec::new();
         for service in services {
-            let mut ordered_keys: Vec<&Key> = service.keys.iter().collect();
+            let hidden = hidden_key(service);
+            let mut ordered_keys: Vec<&Key> = service.keys.iter().chain(&hidden).collect();
             ordered_keys
                 .sort_by_key(|key| ORDER.split(' ').position(|name| name == key.name).unwrap_or(usize::MAX));
 

@@ -9,7 +9,7 @@ use crate::{
     Entry, Translator,
     bound_volumes::{BoundFolder, copy_advice},
     name_of,
-    passwords::{MARK, has_word, is_password_name, reference, secret_name},
+    passwords::{has_word, is_password_name, reference, secret_name},
     pasted,
     project::{Project, inside, text_of},
     toml_tree::{Key, Toml},
@@ -469,10 +469,18 @@ impl Translator<'_> {
         let ProjectFile { path, text, is_executable } = file;
         let name = last_part(&path);
         let stem = name.split('.').next().unwrap_or(name);
-        let is_secret = name.starts_with(".env") || has_ending("env key", name) || is_password_name(stem);
+        let is_env_file = name.starts_with(".env") || has_ending("env", name);
+        let is_secret = is_env_file || has_ending("key", name) || is_password_name(stem);
+        let secret = format!("FILE_{}", name.trim_start_matches('.'));
+        let for_preview = self.with_preview_passwords(&text);
 
-        let content = if is_secret || text.contains("PRIVATE KEY-----") || self.secrets.appear_in(&text) {
-            let secret = format!("FILE_{}", name.trim_start_matches('.'));
+        let content = if is_env_file && self.is_preview() && !self.input.folder.is_commit() {
+            ("content", Toml::Template(self.env_file_for_preview(&text, &path)))
+        } else if is_secret || text.contains("PRIVATE KEY-----") {
+            ("content", Toml::Template(self.secret_of_file(&secret, text)))
+        } else if for_preview != text {
+            ("content", Toml::Content(for_preview))
+        } else if self.secrets.appear_in(&text) {
             ("content", Toml::Template(self.secrets.hide(&secret, text)))
         } else if secret_reference::is_special(&text) {
             ("content", Toml::Content(text))
@@ -540,7 +548,8 @@ impl Translator<'_> {
                 );
                 return Some(());
             }
-            text
+            self.charge_or_refuse(&item.at, text.len())?;
+            self.secret_of_file(&name, text)
         } else if let Some(variable) = declared.get("environment") {
             self.required_variable(variable)?
         } else if let Some(content) = declared.get("content") {
@@ -556,10 +565,8 @@ impl Translator<'_> {
         };
         self.charge_or_refuse(&item.at, text.len())?;
 
-        // A secret's value must not appear in the manifest, so replace it with a reference. A text that contains `MARK`
-        // has such a reference already.
-        let needs_hiding = is_secret && !text.contains(MARK);
-        let content = if needs_hiding { self.secrets.hide(&name, text) } else { text };
+        // A secret's value must not appear in the manifest.
+        let content = if is_secret { self.secrets.hide_unless_reference(&name, text) } else { text };
         extras.add_file(&item.at, &target, ("content", Toml::Content(content)), is_executable(item));
         Some(())
     }

@@ -3,7 +3,12 @@
 //! Until a text is written, a reference in it stands between two [`MARK`]s, which no input has. So splitting and escaping
 //! never see a password, and no input can forge a reference.
 
-use holdfast_types::{Name, SecretKey};
+pub(crate) use holdfast_types::passwords::{has_word, is_password_name};
+
+use holdfast_types::{
+    Name, SecretKey,
+    passwords::{self, is_distinct},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
@@ -11,21 +16,8 @@ use std::{
 
 /// Begins and ends a reference.
 pub(crate) const MARK: char = '\0';
-/// A value of this length that is not only a word is a password wherever it appears.
-const DISTINCT_BYTES_MIN: usize = 8;
-/// From this length on, a word is one too.
-const DISTINCT_WORD_BYTES_MIN: usize = 16;
 /// Secrets that are told apart; a manifest may have fewer.
 const SECRETS_MAX: usize = 1024;
-
-/// A name that ends in one of these holds a password.
-const ENDINGS: &str = "PASSWORD PASSWD PASS PASSPHRASE SECRET SECRETS TOKEN KEY KEYS SALT PEPPER CREDENTIALS";
-/// So does one that has `PASSWORD` or `SECRET` earlier, unless it has one of these words.
-const SETTINGS: &str = "FILE PATH DIR URL URI ID NAME USER USERNAME LENGTH MIN MAX TTL TIMEOUT EXPIRY EXPIRATION TYPE \
-                        MODE POLICY ENABLE ENABLED DISABLE DISABLED RESET ALGORITHM PROVIDER HOST PORT";
-
-/// Coolify generates a key for `SERVICE_KIND_ID` of these kinds, and users bring those values with them.
-const COOLIFY_KINDS: &str = "BASE64 REALBASE64 HEX PASSWORDWITHSYMBOLS";
 
 /// The secrets of a translation.
 #[derive(Default)]
@@ -95,8 +87,13 @@ pub(crate) fn references_in(text: &str) -> impl Iterator<Item = &str> {
     text.split(MARK).skip(1).step_by(2)
 }
 
+/// Whether a text has anything besides references.
+pub(crate) fn has_literal(text: &str) -> bool {
+    text.split(MARK).step_by(2).any(|part| !part.is_empty())
+}
+
 /// Changes the parts of a text that are outside of references.
-fn map_literals(text: &str, mut change: impl FnMut(&str) -> String) -> String {
+pub(crate) fn map_literals(text: &str, mut change: impl FnMut(&str) -> String) -> String {
     let parts = text.split(MARK).enumerate();
     parts.map(|(index, part)| if index % 2 == 0 { change(part) } else { reference(part) }).collect()
 }
@@ -109,51 +106,15 @@ pub(crate) fn secret_name(text: &str) -> SecretKey {
     name.parse().or_else(|_| format!("_{name}").parse()).expect("letters, digits and underscores")
 }
 
-pub(crate) fn has_word(list: &str, word: &str) -> bool {
-    list.split_whitespace().any(|listed| listed == word)
-}
-
-/// Whether a variable, a flag or a file of this name holds a password.
-pub(crate) fn is_password_name(name: &str) -> bool {
-    let name = secret_name(name);
-    if let Some(rest) = name.as_str().strip_prefix("SERVICE_")
-        && let Some((kind, _)) = rest.split_once('_')
-        && has_word(COOLIFY_KINDS, kind)
-    {
-        return true;
-    }
-
-    let words: Vec<&str> = name.as_str().split('_').filter(|word| !is_number_or_encoding(word)).collect();
-    let Some(&last) = words.last() else { return false };
-    if words.contains(&"PUBLIC") {
-        return false;
-    }
-
-    let has_ending = last != "BYPASS" && ENDINGS.split(' ').any(|ending| last.ends_with(ending));
-    let has_short_ending = words.len() > 1 && has_word("PWD PW AUTH", last);
-    let mentions_password = words.iter().any(|word| has_word("PASSWORD SECRET", word));
-    let is_setting = words.iter().any(|word| has_word(SETTINGS, word));
-    has_ending || has_short_ending || (mentions_password && !is_setting)
-}
-
-fn is_number_or_encoding(word: &str) -> bool {
-    word.bytes().all(|byte| byte.is_ascii_digit()) || has_word("BASE HASH HEX B64 BASE64", word)
-}
-
 fn numbered(stem: &SecretKey, number: usize) -> SecretKey {
     format!("{stem}_{number}").parse().expect("a valid name")
 }
 
 /// Whether a value can be a password: it is no switch, path or reference.
-fn can_be_password(value: &str) -> bool {
+pub(crate) fn can_be_password(value: &str) -> bool {
     let is_path = (value.starts_with('/') || value.starts_with("./")) && !value.contains(char::is_uppercase);
     let is_switch = has_word("true false yes no on off none null 0 1", &value.to_lowercase());
     !(value.is_empty() || value.contains(MARK) || is_path || is_switch)
-}
-
-fn is_distinct(value: &str) -> bool {
-    let is_word = value.bytes().all(|byte| byte.is_ascii_lowercase() || b"-_".contains(&byte));
-    value.len() >= if is_word { DISTINCT_WORD_BYTES_MIN } else { DISTINCT_BYTES_MIN }
 }
 
 impl Secrets {
@@ -170,6 +131,11 @@ impl Secrets {
         self.plain_names.entry(name.clone()).or_insert(base);
         self.values.insert(name, value);
         hidden
+    }
+
+    /// Like [`Self::hide`], but a text that has a reference already stays as it is.
+    pub fn hide_unless_reference(&mut self, name: &str, text: String) -> String {
+        if text.contains(MARK) { text } else { self.hide(name, text) }
     }
 
     /// The first of `BASE`, `BASE_2`, … that can stand for this value; none if there are too many secrets.
@@ -330,6 +296,17 @@ impl Secrets {
         hidden
     }
 
+    /// A text with the values of its secrets in place of their references, as far as they are known.
+    pub fn reveal(&self, text: &str) -> String {
+        let mut revealed = text.to_owned();
+        for key in references_in(text).filter_map(referenced_secret) {
+            if let Some(value) = self.values.get(&key) {
+                revealed = revealed.replace(&reference(&format!("secrets.{key}")), value);
+            }
+        }
+        revealed
+    }
+
     /// Whether a text has the value of a known secret.
     pub fn appear_in(&self, text: &str) -> bool {
         self.values.values().any(|value| is_distinct(value) && text.contains(value))
@@ -425,21 +402,10 @@ fn follows_flag(previous: &str, word: &str) -> bool {
     previous.starts_with("--") && !previous.contains('=') && is_password_option(previous) && is_literal(word)
 }
 
-/// The password in `scheme://user:password@host`, or in Go's `user:password@tcp(host)`.
+/// The password in a URL, unless a shell or a template replaces it.
 fn password_in_url(word: &str) -> Option<Range<usize>> {
-    let start = match word.find("://") {
-        Some(index) => index + 3,
-        None if word.contains("@tcp(") => 0,
-        None => return None,
-    };
-    let authority = word[start..].split('/').next()?;
-    let (credentials, _host) = authority.rsplit_once('@')?;
-    let (user, password) = credentials.split_once(':')?;
-
-    if !is_literal(password.trim_start_matches(['%', '-'])) {
-        return None;
-    }
-    Some(start + user.len() + 1..start + credentials.len())
+    passwords::password_in_url(word)
+        .filter(|range| is_literal(word[range.clone()].trim_start_matches(['%', '-'])))
 }
 
 /// The password in a word.

@@ -44,6 +44,7 @@ pub fn translate_pasted(pasted: Pasted) -> Result<Translation, Vec<Message>> {
     let Pasted { file, variables, app, publish, deployed } = pasted;
     let input = Input {
         named_paths: Vec::new(),
+        purpose: Default::default(),
         settings: crate::Settings::default(),
         folder: &NoFolder,
         files: vec![file],

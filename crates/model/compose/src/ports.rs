@@ -97,15 +97,9 @@ fn has_declared_route(service: &Service, port: &ServicePort) -> bool {
         .any(|route| route.is_udp == port.is_udp && route.port == port.target && route.port.is_some())
 }
 
-/// Whether a port on this address is only for the host. An address that is not understood stays private too.
-fn is_local_address(address: &str) -> bool {
-    if address.is_empty() {
-        return false;
-    }
-    match address.parse::<IpAddr>() {
-        Ok(ip) => ip.to_canonical().is_loopback(),
-        Err(_) => true,
-    }
+/// Whether a port is published on only one address. A route would serve it on all of them, so it stays private.
+fn is_single_address(address: &str) -> bool {
+    !address.is_empty() && !address.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
 /// Sets the `ports` of a process, with the routed ones preferred, unless `x-holdfast` has set them.
@@ -181,7 +175,7 @@ impl Translator<'_> {
         // A range can expand into many routes, so it counts against the size limit of the translation.
         self.charge_or_refuse(&item.at, targets.len().min(PORTS_MAX) * PORT_BYTES)?;
 
-        let is_local = is_local_address(address);
+        let is_bound = is_single_address(address);
         let is_udp = protocol.eq_ignore_ascii_case("udp");
         let is_tcp = protocol.is_empty() || protocol.eq_ignore_ascii_case("tcp");
         if !is_tcp && !is_udp {
@@ -193,7 +187,7 @@ impl Translator<'_> {
             );
         } else if targets.len() > PORTS_MAX {
             self.note(&item.at, format!("ports {public} are not routed: a range has at most {PORTS_MAX}"));
-        } else if is_udp && is_local {
+        } else if is_udp && is_bound {
             self.note(&item.at, format!("port {public}/udp is bound to {address} and stays private"));
         } else if is_udp {
             for (target, public) in targets.zip(publics) {
@@ -201,7 +195,7 @@ impl Translator<'_> {
                 service.udp_ports.push(ServicePort { public: Some(public), is_udp, ..port });
             }
         } else {
-            if is_local {
+            if is_bound {
                 let command =
                     format!("holdfast port-forward {} {}:{}", service.name, publics.start(), targets.start());
                 self.note(
@@ -214,7 +208,7 @@ impl Translator<'_> {
                     Some(app_protocol) => app_protocol == "http",
                     None => !NOT_HTTP.contains(&target),
                 };
-                let public = if is_local { None } else { Some(public) };
+                let public = if is_bound { None } else { Some(public) };
                 service.ports.push(ServicePort { public, is_http, ..ServicePort::private(&item.at, target) });
             }
         }

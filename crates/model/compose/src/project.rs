@@ -5,11 +5,10 @@ use crate::{
     Entry, LoadError, Translator, name_of,
     passwords::{MARK, references_in},
     pasted,
-    variables::Quoting,
     yaml::{self, At, Node, Value},
 };
 use holdfast_dockerfile::resolve;
-use holdfast_types::Name;
+use holdfast_types::{Name, env_file::Quoting};
 
 /// Files that one project may include or extend, and services that extend each other in a row.
 const FILES_MAX: usize = 64;
@@ -66,7 +65,7 @@ impl Translator<'_> {
     fn load_variables(&mut self) {
         let input = self.input;
         for file in &input.env_files {
-            self.read_variables(&file.text, &At::new(&file.name, ""), Quoting::Shell);
+            self.read_variables(&file.text, &At::new(&file.name, ""), Quoting::Compose);
         }
         if input.env_files.is_empty() {
             self.read_dot_env(&input.directory);
@@ -110,7 +109,7 @@ impl Translator<'_> {
         let entry = self.read(&path);
         // A directory of that name is a virtual environment of Python.
         if let Some(Entry::File { bytes, .. }) = self.ok_or_refuse(&at, entry) {
-            self.read_variables(&String::from_utf8_lossy(&bytes), &at, Quoting::Shell);
+            self.read_variables(&String::from_utf8_lossy(&bytes), &at, Quoting::Compose);
         }
     }
 

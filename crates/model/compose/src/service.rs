@@ -1,25 +1,24 @@
 //! A service becomes a process or a task.
 
 use crate::{
-    Entry, Message, Topic, Translator, add_message,
+    Translator,
     extension::declares_task,
     name_of,
-    passwords::{MARK, has_word},
+    passwords::has_word,
     project::Project,
     toml_tree::{Key, Toml},
     translated_service::Service,
     value_syntax::{self, SyntaxError},
-    variables::Quoting,
-    yaml::{self, At, Node, Value},
+    yaml::{At, Node, Value},
 };
-use holdfast_types::{DurationMs, limits};
+use holdfast_types::{DurationMs, limits, passwords::is_public_name};
 use std::collections::BTreeSet;
 
 /// The keys of a service that are read.
 const KEYS: &str = "image build command entrypoint environment env_file depends_on links healthcheck ports expose volumes \
     volumes_from tmpfs secrets configs user working_dir hostname container_name networks network_mode extra_hosts init \
-    stop_signal stop_grace_period shm_size mem_limit pids_limit ulimits scale deploy restart profiles cap_add security_opt sysctls \
-    pull_policy pull_refresh_after";
+    stop_signal stop_grace_period shm_size mem_limit pids_limit ulimits scale deploy restart profiles cap_add cap_drop \
+    read_only security_opt sysctls pull_policy pull_refresh_after";
 /// The condition that waits for the end of a service.
 const COMPLETED: &str = "service_completed_successfully";
 /// The condition that waits until a service is healthy.
@@ -86,9 +85,7 @@ impl Translator<'_> {
         let hostnames = project.services.iter().filter_map(|(_, node)| node.text_of("hostname"));
         taken_names.extend(hostnames.map(str::to_lowercase));
 
-        for (_, network) in project.root.entries_of("networks") {
-            self.note(&network.at, "networks are left out: all processes of an environment reach each other and the internet, and no other app");
-        }
+        self.note_networks(project);
 
         // Read the variables of all services first, and register the passwords in them as secrets. The next step can
         // then recognize those passwords in the mounted files of any service.
@@ -154,6 +151,7 @@ impl Translator<'_> {
         self.add_declared_routes(project, node, &mut service);
         self.translate_restart(node, &mut service);
         self.translate_runtime_options(node, &mut service);
+        self.translate_sandbox(project, node, &mut service);
         self.translate_mounts(project, node, build_context.as_deref(), &mut service);
 
         // Apply the service's `x-holdfast` section last, because its keys override the translated ones.
@@ -222,7 +220,13 @@ impl Translator<'_> {
 
             // Build arguments must not contain passwords. `hide_within` replaces a password with a reference to a
             // secret, and `plain_text` then records an error for that reference.
-            let without_passwords = self.secrets.hide_within(name, value.text().unwrap_or_default());
+            // A frontend publishes some keys on purpose.
+            let text = value.text().unwrap_or_default();
+            let without_passwords = if is_public_name(name) {
+                self.secrets.reveal(text)
+            } else {
+                self.secrets.hide_within(name, text)
+            };
             if let Some(text) = self.plain_text(&Node::new(&value.at, Value::Text(without_passwords))) {
                 args.push((name.clone(), Toml::Text(text)));
             }
@@ -301,78 +305,6 @@ impl Translator<'_> {
     /// A value that may hold secrets.
     pub(crate) fn text_with_secrets(&mut self, node: &Node) -> Option<String> {
         node.text().map(str::to_owned).or_else(|| self.plain_text(node))
-    }
-
-    /// A name without a value stands for the variable of that name. Passwords are hidden.
-    pub(crate) fn value_or_variable(&mut self, name: &str, node: &Node) -> Option<Node> {
-        let value = if node.is_null() { self.variable(name) } else { Ok(self.text_with_secrets(node)) };
-        let Some(value) = self.ok_or_refuse(&node.at, value)? else {
-            self.note(&node.at, format!("{name} is left out: it has no value, and is not in .env"));
-            return None;
-        };
-        Some(Node::new(&node.at, Value::Text(self.secrets.hide_variable(name, value))))
-    }
-
-    /// Creates a service that has only its environment variables.
-    fn service_with_variables(&mut self, name: &str, node: &Node) -> Service {
-        let mut variables = self.env_file_variables(name, node);
-        for (name, value) in self.mapping(node, "environment").entries() {
-            yaml::set(&mut variables, name.clone(), value.clone());
-        }
-
-        let mut service = Service::new(name_of(name), &node.at);
-        for (name, mut value) in variables {
-            if name.contains(MARK) {
-                self.refuse(&value.at, "the name of a variable cannot hold a secret");
-            }
-            self.coolify_route(&name, &mut value, &mut service);
-            if let Some(Node { at, value: Value::Text(text), .. }) = self.value_or_variable(&name, &value) {
-                service.env.push(Key::new(&name, Toml::Template(text), &at));
-            }
-        }
-        service
-    }
-
-    /// Reads the variables from each file in the `env_file` list of the service `name`. Later files override earlier
-    /// ones.
-    fn env_file_variables(&mut self, name: &str, node: &Node) -> Vec<(String, Node)> {
-        // Reading a file adds its variables to those of the project. Other services must not see them, so the project's
-        // variables are restored at the end.
-        let project_variables = self.variables.from_files.clone();
-
-        let mut variables = Vec::new();
-        for item in node.items_of("env_file") {
-            self.check_keys(item, "env_file", "path required format");
-            let Some(path) = self.path(item.get("path").unwrap_or(item)) else { continue };
-
-            let is_optional = item.get("required").is_some_and(|required| !required.is_true());
-            if is_optional && matches!(self.read(&path), Ok(Entry::Missing)) {
-                continue;
-            }
-
-            // An env file is usually not committed. When a Git commit is deployed, a missing file is only a note.
-            if self.input.folder.is_commit() && matches!(self.read(&path), Ok(Entry::Missing)) {
-                let text = format!(
-                    "{path} is not in the repository, so {name} gets the values that you have set for it with \
-                     `holdfast secrets set --from {path}`; if the app has several images, add --process for each service"
-                );
-                add_message(
-                    &mut self.notes,
-                    Message { topic: Topic::MissingEnvFile, ..item.at.message(&text) },
-                );
-                continue;
-            }
-
-            let quoting = if item.text_of("format") == Some("raw") { Quoting::Raw } else { Quoting::Shell };
-            let text = self.read_text(&item.at, &path).unwrap_or_default();
-            let file_start = At::new(&path, "");
-            for (variable, value) in self.read_variables(&text, &file_start, quoting) {
-                yaml::set(&mut variables, variable, value);
-            }
-        }
-
-        self.variables.from_files = project_variables;
-        variables
     }
 
     /// Sets the `aliases` of a service, which are the other host names by which services can reach it. They come from
@@ -574,7 +506,8 @@ impl Translator<'_> {
             ("retries", Toml::raw(retries.min(1000))),
             ("grace", Toml::text(grace)),
         ]);
-        service.set("health", table, &check.at);
+        let has_private_text = check.get("test").is_some_and(|test| test.at.has_private_text);
+        service.set("health", table, &At { has_private_text, ..check.at.clone() });
     }
 
     fn positive_duration(&mut self, check: &Node, key: &str) -> Option<DurationMs> {

@@ -34,9 +34,19 @@ pub(crate) fn run_again(
     publish: &[u16],
     deployed: Deployed,
 ) -> Result<Translation, Vec<Message>> {
+    run_for(Purpose::Deploy, files, publish, deployed)
+}
+
+pub(crate) fn run_for(
+    purpose: Purpose,
+    files: &[(&str, &str)],
+    publish: &[u16],
+    deployed: Deployed,
+) -> Result<Translation, Vec<Message>> {
     let named = files.iter().filter(|(name, _)| name.starts_with("compose"));
     translate(&Input {
         named_paths: Vec::new(),
+        purpose,
         settings: crate::Settings::default(),
         folder: &Files(files),
         files: named.map(|(name, text)| File { name: (*name).into(), text: (*text).into() }).collect(),

@@ -44,7 +44,10 @@ const LEFT_OUT: [(&str, &str); 16] = [
         "mem_reservation memswap_limit mem_swappiness oom_kill_disable oom_score_adj deploy.resources.reservations.memory",
         "not applied: an instance has one memory cap, which is also reserved",
     ),
-    ("read_only cap_drop group_add storage_opt", "not applied: all instances have the same sandbox"),
+    (
+        "group_add storage_opt",
+        "not applied: an instance has the groups of its user, and the disk space of its host",
+    ),
     (
         "dns dns_search dns_opt domainname mac_address",
         "not applied: instances use the resolver and the network of their host",
@@ -73,11 +76,6 @@ const REFUSED: [(&str, &str); 5] = [
 /// The end of the error for anything that an instance never gets.
 pub(crate) const POWER: &str =
     "needs power over the host, which no instance gets; remove it, or run this service outside Holdfast";
-
-/// The capabilities that the agent gives each instance.
-const GRANTED: &str = "CHOWN DAC_OVERRIDE FSETID FOWNER SETGID SETUID SETFCAP SETPCAP NET_BIND_SERVICE SYS_CHROOT KILL AUDIT_WRITE";
-/// Capabilities that programs ask for to tune themselves, and run without.
-const OPTIONAL: &str = "SYS_NICE IPC_LOCK SYS_RESOURCE NET_RAW MKNOD DAC_READ_SEARCH";
 
 /// The text that [`LEFT_OUT`] or [`REFUSED`] has for a key.
 fn reason(table: &[(&str, &'static str)], key: &str) -> Option<&'static str> {
@@ -123,25 +121,9 @@ impl Translator<'_> {
         node
     }
 
-    /// Checks the keys `cap_add`, `security_opt`, `sysctls` and `network_mode` of a service, none of which is
+    /// Checks the keys `security_opt`, `sysctls` and `network_mode` of a service, none of which is
     /// translated. A value that needs privileges on the host causes an error. A harmless value causes a note.
     pub(crate) fn check_sandbox(&mut self, service: &Node) {
-        for item in service.items_of("cap_add") {
-            let name = self.plain_text(item).unwrap_or_default().to_uppercase();
-            match name.trim_start_matches("CAP_") {
-                name if has_word(GRANTED, name) => {
-                    self.note(&item.at, "`cap_add` is needless: instances have this capability")
-                }
-                name if has_word(OPTIONAL, name) => {
-                    self.note(
-                        &item.at,
-                        format!("the capability {name} is not granted; most programs run without it"),
-                    );
-                }
-                name => self.refuse(&item.at, format!("the capability {name} {POWER}")),
-            }
-        }
-
         for item in service.items_of("security_opt") {
             let option = self.plain_text(item).unwrap_or_default();
             if option.starts_with("no-new-privileges") || option.starts_with("label") {

@@ -1,15 +1,18 @@
 //! Interpolation, files of variables, and the variables that Coolify makes up.
 
-use crate::yaml::ValueProblem;
 use crate::{
-    LoadError, Translator, name_of,
-    passwords::{MARK, reference},
-    yaml::{self, At, ENTRIES_MAX, Node, Value},
+    LoadError, Purpose, Translator, name_of,
+    passwords::{MARK, can_be_password, has_literal, has_word, reference},
+    yaml::{self, At, ENTRIES_MAX, Node, Value, ValueProblem},
+};
+use holdfast_types::{
+    env_file::{self, Problem, Quoting, Scope, Statement, is_name_char},
+    passwords::{is_distinct, is_public_name},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Defaults inside defaults.
-const NESTING_MAX: usize = 16;
+/// The keys whose values reach the programs of a service.
+const PROGRAM_KEYS: &str = "environment command entrypoint test args content x-holdfast";
 
 /// What interpolation takes values from, besides the shell.
 #[derive(Default)]
@@ -25,6 +28,64 @@ pub(crate) struct Variables {
     pub names_from_shell: BTreeSet<String>,
 }
 
+/// Where a value goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Use {
+    /// Into the description of a service, as its image or its ports do.
+    Structure,
+    /// To a program.
+    Program,
+    /// Into another value of a file of variables.
+    Variable,
+}
+
+/// The variables as one text sees them.
+struct TextScope<'t, 'a> {
+    translator: &'t mut Translator<'a>,
+    usage: Use,
+    has_private_text: bool,
+}
+
+impl Scope for TextScope<'_, '_> {
+    fn value(&mut self, name: &str) -> Result<Option<String>, String> {
+        let translator = &mut *self.translator;
+        let value = match self.usage {
+            Use::Program => translator.variable_for_program(name),
+            Use::Structure | Use::Variable => translator.variable(name),
+        };
+
+        let project_name =
+            translator.variables.project_name.as_ref().filter(|_| name == "COMPOSE_PROJECT_NAME");
+        Ok(value.map_err(|error| error.to_string())?.or_else(|| project_name.cloned()))
+    }
+
+    fn implied_value(&mut self, name: &str) -> Option<String> {
+        let from_template = self.translator.variables.from_template.get(name).cloned();
+        from_template.or_else(|| self.translator.preview.lacks(name).then(String::new))
+    }
+
+    fn note_default(&mut self, name: &str, default: &str) {
+        let variables = &mut self.translator.variables;
+        if variables.is_template {
+            variables.from_template.entry(name.to_owned()).or_insert_with(|| default.to_owned());
+        }
+    }
+
+    fn inserted(&mut self, name: &str, result: String) -> Result<String, String> {
+        let translator = &mut *self.translator;
+        translator.charge_bytes(result.len()).map_err(|error| error.to_string())?;
+
+        // The values of a preview's files stay whole until it is decided which of them the preview gets.
+        if self.usage == Use::Variable && translator.is_preview() {
+            return Ok(result);
+        }
+        let is_private = translator.is_private(name);
+        let text = translator.hide_value(name, result, is_private && self.usage == Use::Program);
+        self.has_private_text |= is_private && has_literal(&text);
+        Ok(text)
+    }
+}
+
 impl Translator<'_> {
     /// Interpolates all values of a file.
     pub(crate) fn interpolate_file(&mut self, root: &mut Node, text: &str) {
@@ -32,7 +93,7 @@ impl Translator<'_> {
         if is_coolify_template(text) {
             self.variables.is_template = true;
             let mut copy = root.clone();
-            self.interpolate_node(&mut copy, "");
+            self.interpolate_node(&mut copy, "", Use::Structure);
 
             let lists =
                 copy.entries_of("services").iter().flat_map(|(_, service)| service.items_of("environment"));
@@ -41,106 +102,105 @@ impl Translator<'_> {
             }
         }
 
-        self.interpolate_node(root, "");
+        self.interpolate_node(root, "", Use::Structure);
     }
 
-    fn interpolate_node(&mut self, node: &mut Node, parent: &str) {
+    fn interpolate_node(&mut self, node: &mut Node, parent: &str, usage: Use) {
         match &mut node.value {
             Value::Text(text) => {
-                node.value = self.interpolate(text, 0).map_or_else(Value::Invalid, Value::Text)
+                let mut scope = TextScope { translator: self, usage, has_private_text: false };
+                let result = env_file::interpolate(text, &mut scope);
+                node.at.has_private_text = scope.has_private_text;
+                node.value = result.map_or_else(|problems| self.invalid(&problems, None), Value::Text);
             }
-            Value::List(items) => items.iter_mut().for_each(|item| self.interpolate_node(item, parent)),
+            Value::List(items) => {
+                items.iter_mut().for_each(|item| self.interpolate_node(item, parent, usage));
+                node.at.has_private_text = items.iter().any(|item| item.at.has_private_text);
+            }
             Value::Map(entries) => {
                 // Coolify writes the content of a mount as it is.
                 for (key, value) in
                     entries.iter_mut().filter(|(key, _)| parent != "volumes" || key != "content")
                 {
-                    self.interpolate_node(value, key);
+                    let is_for_program = parent != "services" && has_word(PROGRAM_KEYS, key);
+                    self.interpolate_node(value, key, if is_for_program { Use::Program } else { usage });
                 }
             }
             Value::Null | Value::Invalid(_) => {}
         }
     }
 
-    fn interpolate(&mut self, mut rest: &str, depth: usize) -> Result<String, BTreeSet<ValueProblem>> {
-        let mut done = String::new();
-        let mut problems = BTreeSet::new();
-        while let Some((before, after)) = rest.split_once('$') {
-            done.push_str(before);
-            let (expression, after) = match (after.strip_prefix('{'), name_length(after)) {
-                (Some(inner), _) => braced(inner)
-                    .ok_or_else(|| ValueProblem::only("a ${ is not closed; for the text itself write $${"))?,
-                (None, 0) => {
-                    done.push('$');
-                    rest = after.strip_prefix('$').unwrap_or(after);
-                    continue;
-                }
-                (None, length) => after.split_at(length),
-            };
-            match self.evaluate(expression, depth) {
-                Ok(value) => done.push_str(&value),
-                Err(new_problems) => problems.extend(new_problems),
-            }
-            rest = after;
-        }
-        if problems.is_empty() { Ok(done + rest) } else { Err(problems) }
-    }
-
-    /// Evaluates the `expression` between `${` and `}`, and returns its value with passwords replaced by references.
+    /// The value for a text that cannot be interpolated. `assigned` is its variable if it is in a file of variables.
     ///
-    /// The expression is a variable name, optionally followed by `-default`, `+replacement` or `?message`. `depth` is
-    /// the number of expressions in which this one is nested.
-    fn evaluate(&mut self, expression: &str, depth: usize) -> Result<String, BTreeSet<ValueProblem>> {
-        let (name, rest) = expression.split_at(name_length(expression));
-        let has_colon = rest.starts_with(':');
-        let modifier = rest.strip_prefix(':').unwrap_or(rest);
-        let is_valid = rest.is_empty() || modifier.starts_with(['-', '+', '?']);
-        if name.is_empty() || !is_valid || depth > NESTING_MAX {
-            return Err(ValueProblem::only(
-                "expected ${NAME} or ${NAME:-default}; for the text itself write $${",
+    /// What follows a `$` may be the rest of a password. So it is named only if it looks like a variable of a Compose file.
+    fn invalid(&self, problems: &[Problem], assigned: Option<&str>) -> Value {
+        let is_stray = |problem: &Problem| match problem {
+            Problem::Unset { name, has_braces: false } => {
+                assigned.is_some() || name.contains(char::is_lowercase)
+            }
+            _ => false,
+        };
+        if problems.iter().any(is_stray) {
+            let in_compose_file =
+                "a $ here begins no variable which is set; if it belongs to the value, write $$ for each $";
+            return Value::Invalid(ValueProblem::only(
+                assigned.map_or_else(|| in_compose_file.to_owned(), env_file::stray_dollar),
             ));
         }
+        Value::Invalid(problems.iter().flat_map(|problem| self.value_problem(problem)).collect())
+    }
 
-        let mut current = self.variable(name).map_err(|error| ValueProblem::only(error.to_string()))?;
-        if current.is_none() && name == "COMPOSE_PROJECT_NAME" {
-            current = self.variables.project_name.clone();
-        }
-        // With a colon, as in `${NAME:-default}`, an empty value counts as not set.
-        if has_colon && current.as_deref() == Some("") {
-            current = None;
-        }
-
-        let operator_and_argument = modifier.split_at_checked(1);
-        let value = match (operator_and_argument, current) {
-            (Some(("+", replacement)), Some(_)) => self.interpolate(replacement, depth + 1)?,
-            (Some(("+", _)), None) => String::new(),
-            (_, Some(value)) => value,
-            (Some(("-", default)), None) => {
-                let value = self.interpolate(default, depth + 1)?;
-                // In a Coolify template, a default also applies to later uses of the variable that have no default.
-                if self.variables.is_template {
-                    self.variables.from_template.entry(name.to_owned()).or_insert_with(|| value.clone());
-                }
-                value
-            }
-            // The only remaining operator is `?`, which makes an unset variable an error.
-            (Some((_, message)), None) => {
+    fn value_problem(&self, problem: &Problem) -> BTreeSet<ValueProblem> {
+        match problem {
+            Problem::Required { name, .. } if self.preview.lacks(name) => ValueProblem::only(format!(
+                "{name} is required, and a preview takes it from .env only if you name it; pass --secret {name}"
+            )),
+            Problem::Required { name, message } => {
                 let why = if message.is_empty() { String::new() } else { format!(" ({message})") };
-                let problem = ValueProblem::unset(name, &format!("{why}; add {name}=VALUE to .env"));
-                return Err([problem].into());
+                [ValueProblem::unset(name, &format!("{why}; add {name}=VALUE to .env"))].into()
             }
-            // The variable is not set, and the expression has no operator.
-            (None, None) => match self.variables.from_template.get(name) {
-                Some(template_default) => template_default.clone(),
-                None => {
-                    let advice = format!("; add {name}=VALUE to .env, or {name}= to leave it empty");
-                    return Err([ValueProblem::unset(name, &advice)].into());
-                }
-            },
-        };
+            Problem::Unset { name, has_braces } => {
+                let literal =
+                    if *has_braces { "" } else { ". If the $ belongs to the value, write $$ instead" };
+                let advice = format!("; add {name}=VALUE to .env, or {name}= to leave it empty{literal}");
+                [ValueProblem::unset(name, &advice)].into()
+            }
+            Problem::Unclosed | Problem::Malformed | Problem::Refused(_) => {
+                ValueProblem::only(problem.to_string())
+            }
+        }
+    }
 
-        self.charge_bytes(value.len()).map_err(|error| ValueProblem::only(error.to_string()))?;
-        Ok(self.secrets.hide_variable(name, value))
+    /// Whether a variable that was looked up has its value from a file of variables or from the user's shell.
+    pub(crate) fn is_private(&self, name: &str) -> bool {
+        let is_from_shell = self.variables.names_from_shell.contains(name);
+        if is_from_shell {
+            !self.input.folder.is_commit()
+        } else {
+            self.variables.from_files.contains_key(name)
+        }
+    }
+
+    /// The value of a variable, or a reference if it becomes a secret. Passwords do. So does a long private value in a
+    /// manifest that is saved, since that file may be committed.
+    pub(crate) fn hide_value(&mut self, name: &str, value: String, is_private: bool) -> String {
+        let is_saved = is_private && matches!(self.input.purpose, Purpose::Save);
+        if is_saved && is_distinct(&value) && can_be_password(&value) && !is_public_name(name) {
+            return self.secrets.hide(name, value);
+        }
+        self.secrets.hide_variable(name, value)
+    }
+
+    /// The value of a variable as a program gets it, which for a preview is not always that of the project.
+    pub(crate) fn variable_for_program(&mut self, name: &str) -> Result<Option<String>, LoadError> {
+        let Some(value) = self.variable(name)? else { return Ok(None) };
+        let is_from_file =
+            self.variables.from_files.contains_key(name) && !self.variables.names_from_shell.contains(name);
+        Ok(if is_from_file || self.is_named(name) {
+            self.value_for_preview(name, value)
+        } else {
+            Some(value)
+        })
     }
 
     /// The value of a variable, if it is set.
@@ -205,39 +265,23 @@ impl Translator<'_> {
     /// Parses the `text` of a file such as `.env`, and returns its variables. Each variable is also added to the
     /// project's variables, so that later lines can refer to it.
     pub(crate) fn read_variables(&mut self, text: &str, start: &At, quoting: Quoting) -> Vec<(String, Node)> {
-        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-        // `MARK` is the NUL character, which only a binary file contains.
-        let is_binary = text.contains(MARK);
-
         let mut variables = Vec::new();
-        let mut rest = text.as_str();
-        let mut line = 1;
-        while !rest.is_empty() {
-            let at = start.on(line);
-            // A binary file and a file with too many variables get the same error as a line that cannot be parsed.
-            let is_refused = is_binary || variables.len() >= ENTRIES_MAX;
-            let statement = if is_refused { None } else { next_statement(rest, quoting) };
-            let Some(statement) = statement else {
-                self.refuse(
-                    &at,
-                    format!("expected up to {ENTRIES_MAX} lines of NAME=value, with closed quotes"),
-                );
+        for statement in env_file::statements(text, quoting) {
+            // A binary file, which has the NUL of `MARK`, and one with too many variables get the error of a bad line.
+            let line = statement.as_ref().map_or_else(|error| error.line, |statement| statement.line);
+            let is_refused = variables.len() >= ENTRIES_MAX || (variables.is_empty() && text.contains(MARK));
+            let Some(Statement { name, value, .. }) = statement.ok().filter(|_| !is_refused) else {
+                let problem = format!("expected up to {ENTRIES_MAX} lines of NAME=value, with closed quotes");
+                self.refuse(&start.on(line), problem);
                 break;
             };
 
-            let consumed = &rest[..rest.len() - statement.rest.len()];
-            line += consumed.matches('\n').count();
-            rest = statement.rest;
-
-            // Blank lines and comments have no name.
-            let Some(name) = statement.name else { continue };
-            let value = match statement.template {
-                Some(template) => {
-                    let nesting_depth = 0;
-                    match self.interpolate(&template, nesting_depth) {
-                        Ok(text) => Value::Text(text),
-                        Err(problems) => Value::Invalid(problems),
-                    }
+            let value = match value {
+                Some(value) => {
+                    let mut scope =
+                        TextScope { translator: self, usage: Use::Variable, has_private_text: false };
+                    let result = env_file::interpolate(&value.template, &mut scope);
+                    result.map_or_else(|problems| self.invalid(&problems, Some(name)), Value::Text)
                 }
                 // A line with only a name takes the value that the variable already has, if any.
                 None => match self.variable(name) {
@@ -246,96 +290,12 @@ impl Translator<'_> {
                     Err(problem) => Value::Invalid(ValueProblem::only(problem.to_string())),
                 },
             };
-            let node = Node::new(&at, value);
+            let node = Node::new(&At { has_private_text: true, ..start.on(line) }, value);
             self.variables.from_files.insert(name.to_owned(), node.clone());
             yaml::set(&mut variables, name.to_owned(), node);
         }
         variables
     }
-}
-
-/// Whether quotes and `$` mean anything in a file of variables.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Quoting {
-    Shell,
-    Raw,
-}
-
-/// One line of a file of variables, or several if a quoted value spans them.
-struct Statement<'a> {
-    /// None for a comment or an empty line.
-    name: Option<&'a str>,
-    /// The text to interpolate, if the name has a value.
-    template: Option<String>,
-    /// The text after the statement.
-    rest: &'a str,
-}
-
-/// Parses the first statement in the `text` of a file such as `.env`. A statement is a blank line, a comment, a bare
-/// name or an assignment. Returns `None` if the statement is invalid.
-fn next_statement(text: &str, quoting: Quoting) -> Option<Statement<'_>> {
-    let (whole_line, rest) = text.split_once('\n').unwrap_or((text, ""));
-    let line = whole_line.trim_start();
-    if line.is_empty() || line.starts_with('#') {
-        return Some(Statement { name: None, template: None, rest });
-    }
-
-    let assignment = line.strip_prefix("export ").unwrap_or(line);
-    let (name, value) = match assignment.split_once(['=', ':']) {
-        Some((name, value)) => (name.trim(), Some(value)),
-        None => (assignment.trim(), None),
-    };
-    if name.is_empty() || name.contains(char::is_whitespace) {
-        return None;
-    }
-
-    let mut statement = Statement { name: Some(name), template: None, rest };
-    let Some(value) = value else { return Some(statement) };
-
-    // The template is interpolated later. A raw value must stay as it is, so escape its dollar signs.
-    if quoting == Quoting::Raw {
-        statement.template = Some(value.replace('$', "$$"));
-        return Some(statement);
-    }
-
-    let value = value.trim_start();
-    if value.starts_with(['"', '\'']) {
-        // The closing quote may be on a later line, so continue in the whole text from where the value starts.
-        let value_start = whole_line.len() - value.len();
-        let (template, after_quote) = unquote(&text[value_start..])?;
-        statement.template = Some(template);
-        statement.rest = after_quote;
-    } else {
-        let without_comment = value.split(" #").next().unwrap_or(value);
-        statement.template = Some(without_comment.trim_end().to_owned());
-    }
-    Some(statement)
-}
-
-/// The template in the quotes that a text begins with, and the text after them; none if they are not closed.
-fn unquote(text: &str) -> Option<(String, &str)> {
-    let mut chars = text.chars();
-    let quote = chars.next()?;
-
-    let mut value = String::new();
-    loop {
-        match (chars.next()?, quote) {
-            (char, _) if char == quote => break,
-            ('$', '\'') => value.push_str("$$"),
-            ('\\', _) => match (chars.next()?, quote) {
-                (char, _) if char == quote => value.push(char),
-                ('n', '"') => value.push('\n'),
-                ('r', '"') => value.push('\r'),
-                ('t', '"') => value.push('\t'),
-                ('\\', '"') => value.push('\\'),
-                ('$', '"') => value.push_str("$$"),
-                ('$', _) => value.push_str("\\$$"),
-                (char, _) => value.extend(['\\', char]),
-            },
-            (char, _) => value.push(char),
-        }
-    }
-    Some((value, chars.as_str()))
 }
 
 /// Whether a file uses one of the variables that Coolify makes up.
@@ -349,30 +309,4 @@ fn is_coolify_template(text: &str) -> bool {
         }
     }
     false
-}
-
-pub(crate) const fn is_name_char(char: char) -> bool {
-    char.is_ascii_alphanumeric() || char == '_'
-}
-
-/// The length of the name of a variable that a text begins with.
-fn name_length(text: &str) -> usize {
-    let length = text.find(|char| !is_name_char(char)).unwrap_or(text.len());
-    if text.starts_with(|first: char| first.is_ascii_digit()) { 0 } else { length }
-}
-
-/// What is before and after the brace that closes an open one.
-fn braced(text: &str) -> Option<(&str, &str)> {
-    let mut depth = 1;
-    for (index, char) in text.char_indices() {
-        match char {
-            '{' => depth += 1,
-            '}' => depth -= 1,
-            _ => {}
-        }
-        if depth == 0 {
-            return Some((&text[..index], &text[index + 1..]));
-        }
-    }
-    text.rsplit_once('}')
 }

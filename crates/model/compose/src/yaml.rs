@@ -22,11 +22,13 @@ pub(crate) struct At {
     pub directory: Rc<str>,
     pub line: usize,
     pub column: usize,
+    /// Whether the value here has text from a file of variables or from the shell, which is not in the repository.
+    pub has_private_text: bool,
 }
 
 impl At {
     pub fn new(file: &str, directory: &str) -> Self {
-        Self { file: file.into(), directory: directory.into(), line: 1, column: 1 }
+        Self { file: file.into(), directory: directory.into(), line: 1, column: 1, has_private_text: false }
     }
 
     pub fn on(&self, line: usize) -> Self {

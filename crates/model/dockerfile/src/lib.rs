@@ -32,6 +32,7 @@ pub use error::GenerateError;
 pub use folder::{Entry, FILE_BYTES, Folder, LARGE_FILE_BYTES, Parent, ReadError, resolve};
 pub use generated::{GENERATED_HEADER, Generated, Needs, OwnImage, Start};
 pub use ignore::ignore_rules_below;
+pub use nginx::served_folder;
 pub use postgres::{PostgresPart, UrlForm};
 pub use settings::{Answer, Choice, DeployedImage, Question, SettingKey, Settings};
 pub use sqlite::database_path;

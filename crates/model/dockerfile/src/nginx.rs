@@ -17,6 +17,18 @@ pub(super) const MANY_PAGES: &str = "/200.html =404";
 /// The file in a built site with which its build leads visitors to the path that the site expects.
 pub(super) const BASE_CONFIG: &str = ".holdfast-base.conf";
 
+/// The endings of keys, and of databases and their dumps.
+const PRIVATE_ENDINGS: &str = "key|pem|p12|pfx|ppk|jks|keystore|kdbx|sql|dump|pgdump|sqlite3?|db|rdb|bak";
+/// The start of the instruction that copies the site.
+const COPY_SITE: &str = "COPY --chown=nginx:nginx ";
+
+/// The folder below the context that a generated Dockerfile serves as it is, if there is one.
+pub fn served_folder(dockerfile: &str) -> Option<&str> {
+    let folder =
+        dockerfile.lines().find_map(|line| line.strip_prefix(COPY_SITE)?.strip_suffix(" /srv/site"))?;
+    Some(folder).filter(|folder| *folder != "." && !folder.starts_with("--from"))
+}
+
 pub(super) struct Site {
     pub directory: String,
     /// A regular expression for the start of the paths whose file names have a hash of their content.
@@ -46,8 +58,9 @@ pub(super) fn static_folder(source: &Source<'_>) -> Result<Generated, GenerateEr
     let stage = site.labelled_stage("", "LABEL holdfast.language=static\n");
 
     let place = if directory == "." { "this folder" } else { &directory };
-    let mut notes =
-        vec![format!("the files in {place} become public, except dotfiles and what .dockerignore lists")];
+    let mut notes = vec![format!(
+        "the files in {place} become public, except dotfiles, keys, dumps and what .dockerignore lists"
+    )];
     for key in [SettingKey::Version, SettingKey::BuildCommand, SettingKey::StartCommand] {
         if source.settings.get(key).is_some_and(|value| !value.is_empty()) {
             notes.push(format!("`{}` is not used, because the project has only static files", key.name()));
@@ -77,7 +90,7 @@ impl Site {
 {labels}EXPOSE {PORT}
 ENTRYPOINT []
 CMD ["nginx", "-e", "stderr", "-g", "daemon off;"]
-COPY --chown=nginx:nginx {origin}{directory} /srv/site
+{COPY_SITE}{origin}{directory} /srv/site
 "#,
             config = self.config_instruction(PORT),
             directory = self.directory,
@@ -118,6 +131,7 @@ http {{
     location ~ /\.(?!well-known/) {{ return 404; }}
     location ~* ^/(Dockerfile|Procfile)$|/(holdfast|fly|netlify)\.toml$|/render\.ya?ml$ {{ return 404; }}
     location ~* \.env$|/id_(rsa|dsa|ecdsa|ed25519)$ {{ return 404; }}
+    location ~* ^(?!/\.well-known/).*\.({PRIVATE_ENDINGS})(\.(gz|bz2|xz|zst|zip))?$ {{ return 404; }}
     location ~ \.(html|css|m?js|json|map|wasm|ico|png|jpe?g|svg|webp|woff2|txt|xml)$ {{ try_files $uri =404; }}
     location / {{ try_files $uri $uri.html $uri/ {fallback}; }}
   }}

@@ -600,6 +600,12 @@ pub enum Event {
     Maintenance(crate::maintenance::MaintenanceEvent),
     /// A volume has adopted data that an app wrote outside of volumes, or that has ended.
     Data(crate::adopted_data::DataEvent),
+    /// Tokens or roles end with a user or an app.
+    Rights(crate::ended_rights::RightsEvent),
+    /// At its cutover, this rollback removes the logins, passwords and allowed ranges that its release lacks.
+    DeployReopens {
+        deploy: DeployId,
+    },
 }
 
 impl Event {
@@ -638,6 +644,7 @@ impl Event {
             Self::ReleaseSuperseded { release } => ("release.superseded", Subject::Release(*release)),
             Self::ReleaseRolledBack { release } => ("release.rolled_back", Subject::Release(*release)),
             Self::DeployStarted { deploy, .. } => ("deploy.started", Subject::Deploy(*deploy)),
+            Self::DeployReopens { deploy } => ("deploy.reopens", Subject::Deploy(*deploy)),
             Self::DeployRolling { deploy } => ("deploy.rolling", Subject::Deploy(*deploy)),
             Self::DeployCutOver { deploy } => ("deploy.cut_over", Subject::Deploy(*deploy)),
             Self::DeploySucceeded { deploy } => ("deploy.succeeded", Subject::Deploy(*deploy)),
@@ -704,6 +711,7 @@ impl Event {
             Self::Incident(event) => event.describe(),
             Self::Maintenance(event) => event.describe(),
             Self::Data(event) => event.describe(),
+            Self::Rights(event) => event.describe(),
             Self::Stop(event) => event.describe(),
             Self::Image(event) => event.describe(),
             Self::Certificate(event) => (event.kind(), event.subject()),

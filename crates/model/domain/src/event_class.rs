@@ -241,6 +241,7 @@ impl Event {
             Self::Certificate(event) => class_of_certificate(event),
             Self::Config(event) => class_of_config(event),
             Self::Data(_) => NOTABLE,
+            Self::Rights(_) | Self::DeployReopens { .. } => STEP,
             Self::Git(event) => class_of_git(event),
             Self::Incident(event) => class_of_incident(&event.change),
             Self::Maintenance(MaintenanceEvent::Started { env, .. }) => MAJOR.charges_env(Kind::Other, *env),

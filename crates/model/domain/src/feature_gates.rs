@@ -77,7 +77,7 @@
 //! - `VolumeChange::PointFailed`: `volumes/agent_reports.rs` leaves it out while the gate is closed.
 //! - `VolumePlan.points`: only `VolumeEvent::Point` sets it.
 //! - `Volume.per_replica`: [`Event::feature`] asks for it in a new release.
-//! - `Process.pull`: [`Event::feature`] asks for it in a new release. Until then an apply leaves it out, and looks every tag up.
+//! - `Process.pull`: [`Event::feature`] asks for it in a new release. Until then `deploys/release_draft.rs` leaves it out.
 //! - `PrimaryPlan.keeps_slots`: `volumes/standby/state.rs` leaves it out while the gate is closed.
 //! - `PrimaryStatus.has_logical_slots`: an agent reports it only under such a plan.
 //! - `Link::KeepsSlots`: the same.
@@ -88,6 +88,13 @@
 //! - `Process.disposable`: [`Event::feature`] asks for it in a new release.
 //! - `Mount.adopted`: only `Event::Data` sets it.
 //! - `VolumePlan.filled_from`: the same.
+//! - `Event::Rights`: [`Event::feature`]. Until then tokens are revoked one by one, and roles outlive their apps.
+//! - `EdgeRoute.is_unlisted`: `node_plans.rs` leaves it out while the gate is closed.
+//! - `Event::DeployReopens`: [`Event::feature`].
+//! - `Process.hidden`: [`Event::feature`] asks for it in a new release. Until then `deploys/release_draft.rs` leaves it out.
+//! - `Process.sandbox`: the same.
+//! - `InstanceSpec.sandbox`: it follows from that field.
+//! - `NodePlan.confinement`: `network/confinement.rs` leaves it out while the gate is closed.
 
 use crate::{
     decide::Rejection,
@@ -170,12 +177,9 @@ impl Event {
         match self {
             Self::FormatRaised { format } => *format >= Feature::V1_2.format(),
             Self::Volume(event) if event.is_of_point() => true,
-            Self::Data(_) | Self::InstanceChanged { change: Change::Wrote(_), .. } => true,
-            Self::ReleaseCreated { manifest, .. } => {
-                manifest.volumes.iter().any(manifest::Volume::is_new_in_1_2)
-                    || manifest.has_pull_policies()
-                    || manifest.workloads().any(|(_, workload)| !workload.disposable.is_empty())
-            }
+            Self::Data(_) | Self::Rights(_) | Self::InstanceChanged { change: Change::Wrote(_), .. } => true,
+            Self::DeployReopens { .. } => true,
+            Self::ReleaseCreated { manifest, .. } => manifest.is_new_in_1_2(),
             _ => false,
         }
     }

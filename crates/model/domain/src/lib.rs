@@ -38,10 +38,12 @@ mod cluster;
 pub mod codec;
 pub mod config;
 mod confirmation;
+pub mod copies;
 mod countdown;
 mod credential_origins;
 mod decide;
 mod deploys;
+pub mod ended_rights;
 mod environments;
 mod event;
 mod event_class;
@@ -96,7 +98,7 @@ pub use countdown::Countdown;
 pub use credential_origins::ended_by_grant;
 pub use decide::{Command, Context, Decision, Handled, Rejection, decide, handle};
 pub use deploys::{
-    DeployCommand, DeployFailure,
+    DeployCommand, DeployFailure, Restrictions,
     kept_images::KeptImage,
     recent_changes::{Author, ChangeTarget, RecentChange, RecentChanges, Reopening},
     release_draft::Draft,

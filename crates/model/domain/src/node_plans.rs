@@ -50,6 +50,7 @@ pub fn node_plan_with(state: &State, identity: &str, id: NodeId, hosts: &HostLis
     let mut allowed = allowed(state, id);
     let remote = crate::network::remote_instances::remote(state, id, hosts, &mut allowed);
     let services = crate::network::service_names::services(state, id, &mut allowed);
+    let confinement = crate::network::confinement::confinement(state, id, &instances);
 
     Some(NodePlan {
         node: id,
@@ -64,6 +65,7 @@ pub fn node_plan_with(state: &State, identity: &str, id: NodeId, hosts: &HostLis
         services,
         volumes: planned(state, id),
         sleep: crate::sleep::planned(state, id),
+        confinement,
     })
 }
 
@@ -214,7 +216,7 @@ fn process_spec(names: EnvNames, instance: &Instance, process: &Process, image: 
         config: Vec::new(),
         release: None,
         stop_signal: process.stop_signal,
-        init: process.init,
+        init: process.init && process.sandbox.suits_init(),
         shm: process.shm,
         user: process.user.clone(),
         working_dir: process.working_dir.clone(),
@@ -232,6 +234,7 @@ fn process_spec(names: EnvNames, instance: &Instance, process: &Process, image: 
         run: None,
         microvm: instance.microvm,
         database: process.database.clone().map(Box::new),
+        sandbox: process.sandbox.of_instance(),
     }
 }
 
@@ -330,6 +333,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
             is_stopped,
             wakes: prefixes_to_wake,
             is_paused,
+            is_unlisted: state.is_preview(route.env) && state.supports(Feature::V1_2),
         };
         routes.insert(*id, edge_route);
     }

@@ -97,6 +97,7 @@ pub(crate) fn decide(
                 _ => return Err(missing("the user or token")),
             };
             decision.events.push(Event::RolesSet { holder, roles: roles.clone() });
+            crate::tokens::name_rights(state, &mut decision, context);
             Ok(decision)
         }
         AccessCommand::Grant { holder, role, on } => grant(state, *holder, *role, on, context),

@@ -25,7 +25,7 @@ const LIFETIME_MIN: DurationMs = DurationMs::from_secs(1);
 /// The longest lifetime, which the previews of pull requests get with each push.
 pub const LIFETIME_MAX: DurationMs = DurationMs::from_secs(30 * 86_400);
 /// The default environment. A forgotten `--env` must not make it expire.
-const NEVER_A_PREVIEW: &str = "prod";
+pub(crate) const NEVER_A_PREVIEW: &str = "prod";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PreviewCommand {
@@ -80,13 +80,20 @@ pub enum PreviewRefusal {
         app = .0.app
     )]
     Adopted(EnvLabel),
+    #[error(
+        "{0} is a preview that everyone can open, so it cannot get the data of another environment; first deploy it with \
+         a login or a password"
+    )]
+    Open(String),
+    #[error("a preview stays as closed as its original, so a rollback cannot open it; leave out --reopen")]
+    Reopened,
 }
 
 impl PreviewRefusal {
     /// The problem code on the wire.
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::Permanent(_) | Self::Adopted(_) => "conflict",
+            Self::Permanent(_) | Self::Adopted(_) | Self::Open(_) | Self::Reopened => "conflict",
             Self::Reserved | Self::Lifetime(_) => "invalid_request",
             Self::NotPreview(_)
             | Self::Admitted(_)

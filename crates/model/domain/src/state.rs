@@ -114,6 +114,7 @@ pub struct State {
     pub tokens: OrdMap<TokenId, Token>,
     pub token_hashes: OrdMap<[u8; 32], TokenId>,
     pub token_sweep: TokenSweep,
+    pub left_roles: crate::ended_rights::LeftRoles,
     pub people: OrdMap<PersonId, Person>,
     /// The users that were not removed, by name.
     pub person_names: OrdMap<Name, PersonId>,
@@ -167,6 +168,7 @@ impl State {
         self.apply_scheduler(envelope);
         self.record_recent_change(envelope);
         self.follow_exits(envelope);
+        self.follow_left_roles(envelope);
 
         match &envelope.event {
             Event::Node(event) => self.apply_node_access(envelope, event),
@@ -182,6 +184,7 @@ impl State {
             Event::Git(event) => self.apply_git(envelope, event),
             Event::Undelete(event) => self.apply_undelete(envelope, event),
             Event::SecondFactor(event) => self.apply_second_factor(envelope, event),
+            Event::Rights(event) => self.apply_rights(envelope, event),
             Event::Incident(event) => {
                 self.apply_incident(envelope, event);
                 self.queue_incident(envelope, event);

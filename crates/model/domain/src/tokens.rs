@@ -1,12 +1,13 @@
 //! Tokens: bearer credentials of users, programs, nodes and servers that join.
 
 use crate::{
-    decide::{Context, Decision, Rejection, at_most, done, missing},
+    decide::{Context, Decision, Rejection, applied, at_most, done, missing},
     event::{Actor, Envelope, Event, Role, Roles},
     orgs_and_roles::{Granted, check_keeps_an_owner, check_role, find_user},
+    short_list::listed,
     state::{Holder, Origin, State},
 };
-use holdfast_types::{DurationMs, EnvId, Name, NodeId, OrgId, Timestamp, TokenId};
+use holdfast_types::{DurationMs, EnvId, Name, NodeId, OrgId, PersonId, Timestamp, TokenId};
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -48,13 +49,33 @@ pub(crate) fn decide(
     command: &TokenCommand,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    match command {
+    let mut decision = match command {
         TokenCommand::Create { org, role, token } => {
             check_room(state, *org, context)?;
-            Ok(create(Some(*org), *role, token, context))
+            create(Some(*org), *role, token, context)
         }
-        TokenCommand::Issue { org, role, holder, token } => issue(state, *org, *role, holder, token, context),
-        TokenCommand::Revoke { token } => revoke(state, *token, context),
+        TokenCommand::Issue { org, role, holder, token } => {
+            issue(state, *org, *role, holder, token, context)?
+        }
+        TokenCommand::Revoke { token } => return revoke(state, *token, context),
+    };
+    name_rights(state, &mut decision, context);
+    Ok(decision)
+}
+
+/// Lets the summary of a decision that creates a token say what that token may do.
+pub(crate) fn name_rights(state: &State, decision: &mut Decision, context: &Context) {
+    let Some(id) = decision.done.token else { return };
+    let after = applied(state, &decision.events, context);
+    let Some(token) = after.tokens.get(&id) else { return };
+    let roles = after.roles_of(Actor::Token(id)).map(|(scope, role)| format!("{role} on {scope}"));
+    let Some(roles) = listed(roles) else { return };
+
+    decision.done.summary = format!("created token {id} ({}): {roles}", token.name);
+    if let Some(Holder::Service(scopes)) = &token.holder
+        && let Some(scopes) = listed(scopes.iter().map(ToString::to_string))
+    {
+        decision.done.summary += &format!("; with the scopes {scopes}");
     }
 }
 
@@ -194,6 +215,8 @@ pub struct Token {
     pub holder: Option<Holder>,
     /// Who else may know the secret.
     pub origin: Origin,
+    /// The user with whom it ends, if it has no user of its own: the one who has made it, or the token that made it.
+    pub maker: Option<PersonId>,
     /// Whether its user created it in a session, and so has logged in just before.
     pub is_of_login: bool,
     /// Whether the token was revoked or used up.
@@ -317,6 +340,7 @@ impl State {
             expires,
             holder,
             origin: self.origin_of(envelope.actor, user),
+            maker: if user.is_none() && node.is_none() { self.user_behind(envelope.actor) } else { None },
             // A token that is created by the user in person, and not by another token, comes from a login.
             is_of_login: user.is_some_and(|person| envelope.actor == Actor::Person(person)),
             dead: false,

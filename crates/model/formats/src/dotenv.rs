@@ -10,26 +10,15 @@
 
 use crate::{Fault, Fields, Unwritable, Written, number};
 use holdfast_api::env_var_names::variable;
-use holdfast_types::ValueKind;
+use holdfast_types::{
+    ValueKind,
+    env_file::{self, FOR_SHELL, Variable},
+};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
-/// Begins the comment above a value for a shell; also makes [`read`] parse it like a shell.
-const FOR_SHELL: &str = "# Only a POSIX shell reads ";
-
 /// Ends the comment that replaces a value that is left out.
 const LEFT_OUT: &str = " is left out: its lines would be read as other variables.";
-
-/// A variable in a file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Variable {
-    pub name: String,
-    pub text: String,
-    /// The quote that it begins with. Quoted values are text.
-    pub quote: Option<char>,
-    /// The variable's line, from 1.
-    pub line: usize,
-}
 
 /// A value for a variable: a string of type JSON stays JSON.
 pub fn value(kind: ValueKind, value: &Json) -> Json {
@@ -130,123 +119,15 @@ fn is_typed(text: &str) -> bool {
     matches!(text, "true" | "false") || number(text).is_some()
 }
 
-/// Parses generated and handwritten files. Nothing is expanded: `${HOME}` is unchanged.
+/// Parses generated and handwritten files, by the rules of [`env_file`].
 ///
 /// # Errors
-/// A line is invalid, or a name is duplicate. Errors do not quote the text, because it may be a secret.
+/// A line is invalid. Errors do not quote the text, because it may be a secret.
 pub fn read(text: &str) -> Result<Vec<Variable>, Fault> {
-    let mut variables: BTreeMap<String, Variable> = BTreeMap::new();
-    let mut rest = text;
-    let mut line = 1;
-    let mut previous_line = "";
-
-    while !rest.is_empty() {
-        let (current_line, mut after) = rest.split_once('\n').unwrap_or((rest, ""));
-        let content = current_line.trim();
-        if !content.is_empty() && !content.starts_with('#') {
-            let (variable, after_value) =
-                assignment(rest, line, previous_line).map_err(|what| fault_in(line, what))?;
-            if variables.insert(variable.name.clone(), variable).is_some() {
-                return Err(fault_in(line, "duplicate name"));
-            }
-            // A quoted value may span several lines.
-            after = after_value;
-        }
-
-        let consumed = &rest[..rest.len() - after.len()];
-        line += consumed.matches('\n').count();
-        previous_line = current_line;
-        rest = after;
-    }
-    Ok(variables.into_values().collect())
-}
-
-/// Parses the `NAME=value` that a text begins with. Returns the variable, and the text after its last line.
-fn assignment<'a>(
-    text: &'a str,
-    line: usize,
-    previous_line: &str,
-) -> Result<(Variable, &'a str), &'static str> {
-    let trimmed = text.trim_start();
-    let statement = trimmed.strip_prefix("export ").unwrap_or(trimmed);
-    let (name, after_sign) = match statement.split_once('=') {
-        Some((name, after_sign)) if !name.contains('\n') => (name.trim().to_owned(), after_sign),
-        _ => return Err("missing ="),
-    };
-
-    let value = after_sign.trim_start_matches([' ', '\t']);
-    let quote = match value.chars().next() {
-        Some(quote @ ('\'' | '"')) => Some(quote),
-        _ if previous_line.starts_with(FOR_SHELL) => Some('\''),
-        _ => None,
-    };
-    if quote.is_some() {
-        let (text, rest) = parse_quoted_value(value)?;
-        return Ok((Variable { name, text, quote, line }, rest));
-    }
-
-    let (unquoted, rest) = after_sign.split_once('\n').unwrap_or((after_sign, ""));
-    let without_comment = unquoted.split_once(" #").map_or(unquoted, |(value, _)| value);
-    Ok((Variable { name, text: without_comment.trim().to_owned(), quote: None, line }, rest))
-}
-
-fn fault_in(line: usize, what: &str) -> Fault {
-    Fault { position: Some((line, 1)), what: what.to_owned() }
+    env_file::read(text).map_err(|error| Fault { position: Some((error.line, 1)), what: error.problem })
 }
 
 /// The variables that were left out of a generated file: they are absent, but not deleted.
 pub fn left_out(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter_map(|line| line.strip_prefix("# ")?.strip_suffix(LEFT_OUT))
-}
-
-/// Parses the quoted value at the start of `text` by the rules of a shell. Returns the value, and the lines that follow
-/// it.
-///
-/// Unlike in a shell, `\n` inside double quotes means a newline. Other `.env` parsers read it the same way.
-fn parse_quoted_value(text: &str) -> Result<(String, &str), &'static str> {
-    let mut value = String::new();
-    let mut quote = None;
-    let mut after_word = "";
-
-    let mut letters = text.char_indices();
-    while let Some((index, letter)) = letters.next() {
-        match (quote, letter) {
-            (None, '\'' | '"') => quote = Some(letter),
-            (Some(open), letter) if open == letter => quote = None,
-            // Unquoted whitespace ends the value.
-            (None, ' ' | '\t' | '\n' | '\r') => {
-                after_word = &text[index..];
-                break;
-            }
-            // A backslash escapes the next character, except inside single quotes.
-            (None | Some('"'), '\\') => match letters.next() {
-                Some((_, escaped)) if quote.is_none() => value.push(escaped),
-                Some((_, escaped)) => push_escaped_in_quotes(&mut value, escaped),
-                None => value.push('\\'),
-            },
-            (_, letter) => value.push(letter),
-        }
-    }
-    if quote.is_some() {
-        return Err("unclosed quote");
-    }
-
-    // Only a comment may follow the value on its last line.
-    let (rest_of_line, next_lines) = after_word.split_once('\n').unwrap_or((after_word, ""));
-    let trailing = rest_of_line.trim();
-    if !trailing.is_empty() && !trailing.starts_with('#') {
-        return Err("unexpected text after the closing quote");
-    }
-    Ok((value, next_lines))
-}
-
-/// Adds what a backslash and this letter stand for in double quotes.
-fn push_escaped_in_quotes(value: &mut String, letter: char) {
-    match letter {
-        'n' => value.push('\n'),
-        'r' => value.push('\r'),
-        't' => value.push('\t'),
-        '"' | '\\' | '$' | '`' | '\'' => value.push(letter),
-        _ => value.extend(['\\', letter]),
-    }
 }

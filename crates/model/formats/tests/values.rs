@@ -233,7 +233,7 @@ fn parses_handwritten_dotenv() {
     for (text, line, why) in [
         ("A=1\n\nhunter2\n", 3, "line without a value"),
         ("A='x\ny'\nB='hunter2\n", 3, "open quote"),
-        ("A=1\nA=2", 2, "name set twice"),
+        ("A=1\nB=x$hunter2", 2, "variable that is not set"),
         ("A='x' hunter2", 1, "text after a quote"),
     ] {
         let fault = dotenv::read(text).expect_err(text);

@@ -5,7 +5,7 @@
 pub const SESSION: &str = "holdfast";
 /// The cookie of a browser in which a user has logged in before.
 pub const DEVICE: &str = "holdfast-device";
-/// The cookie of a login that is in progress at a provider.
+/// The beginning of the names of the cookies of logins that are in progress at a provider.
 pub const LOGIN: &str = "holdfast-login";
 /// The beginning of the names of all cookies that edges set.
 pub const EDGE_PREFIX: &str = "holdfast-visit-";
@@ -23,8 +23,8 @@ pub fn is_reserved(cookie: &[u8]) -> bool {
     let mut parts = cookie.split(|byte| *byte == b'=').map(<[u8]>::trim_ascii);
     let name = parts.find(|part| !part.is_empty()).unwrap_or_default();
     let name = name.strip_prefix(HOST_PREFIX.as_bytes()).unwrap_or(name);
-    name.starts_with(EDGE_PREFIX.as_bytes())
-        || [SESSION, DEVICE, LOGIN].iter().any(|reserved| reserved.as_bytes() == name)
+    [EDGE_PREFIX, LOGIN].iter().any(|prefix| name.starts_with(prefix.as_bytes()))
+        || [SESSION, DEVICE].iter().any(|reserved| reserved.as_bytes() == name)
 }
 
 #[cfg(test)]

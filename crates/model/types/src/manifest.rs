@@ -11,7 +11,9 @@ mod check_volumes;
 mod database;
 mod dependencies;
 mod folder;
+mod hidden;
 mod images;
+mod new_keys;
 mod placement;
 mod pull_policy;
 mod restart;
@@ -19,6 +21,7 @@ mod route;
 mod route_default_limits;
 mod route_references;
 mod route_rules;
+mod sandbox;
 mod schedule;
 pub mod schema;
 mod secrets;
@@ -32,12 +35,15 @@ pub use basic_auth::{BasicAuth, PasswordHash};
 pub use check::ValidationError;
 pub use database::{Database, Engine, StandbyMode};
 pub use folder::Folder;
+pub use hidden::HIDDEN_VALUE;
+pub use new_keys::removed_keys_warning;
 pub use placement::Placement;
 pub use pull_policy::PullPolicy;
 pub use restart::Restart;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMatch, RouteMode};
 pub use route_references::{RouteUrl, RouteUrls, has_route_reference, port_reference};
 pub use route_rules::{ClientKind, ClientRange, RedirectTarget, RouteRules, SleepAnswer, is_below_any};
+pub use sandbox::{CAPABILITIES, Sandbox};
 pub use schedule::Schedule;
 pub use secrets::SecretFormat;
 pub use string_values::{EnvLabel, StatusCodes};
@@ -147,6 +153,9 @@ pub struct Process {
     /// Environment variables. `${secrets.NAME}` is replaced on the host, as in `command`, `args` and `files`.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
+    /// The keys whose values viewers and plans do not show: `env.NAME`, `command`, `args` or `health.command`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hidden: BTreeSet<String>,
     /// Between the signal to stop and SIGKILL.
     #[serde(default = "default_stop_grace")]
     pub stop_grace: DurationMs,
@@ -227,6 +236,9 @@ pub struct Process {
     /// What its instances run in; absent means a container. A microVM has a kernel of its own, and is experimental.
     #[serde(default, skip_serializing_if = "is_default")]
     pub runtime: Runtime,
+    /// What it gives up of the rights that every instance has.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sandbox: Sandbox,
     /// Makes it a database. In a file, write `[databases.NAME]`, which sets this and all that belongs to it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub database: Option<Database>,
@@ -315,6 +327,7 @@ impl Process {
             ports: Vec::new(),
             health: None,
             env: BTreeMap::new(),
+            hidden: BTreeSet::new(),
             stop_grace: default_stop_grace(),
             stop_signal: None,
             init: true,
@@ -340,6 +353,7 @@ impl Process {
             disposable: BTreeSet::new(),
             extra_hosts: BTreeMap::new(),
             runtime: Runtime::default(),
+            sandbox: Sandbox::default(),
             database: None,
         }
     }

@@ -251,6 +251,16 @@ pub struct Services {
     pub draining: BTreeSet<InstanceId>,
 }
 
+/// The part of a node's plan about connections that are open to other instances.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Confinement {
+    /// The environments whose instances do not reach private networks: previews, and their builds.
+    pub public_only: BTreeSet<EnvId>,
+    /// The pairs of processes of an environment that do not reach each other.
+    pub separated: BTreeMap<EnvId, BTreeSet<(Name, Name)>>,
+}
+
 /// The names of one environment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnvServices {

@@ -9,10 +9,10 @@ use crate::{
     MilliCpu, Name, NamespacePath, NodeId, RouteId, SecretKey, StopSignal, Timestamp, VolumeId,
     manifest::{
         File, Folder, Health, HttpOptions, HttpVersion, PasswordHash, ProxyProtocol, Restart, RouteRules,
-        is_default,
+        Sandbox, is_default,
     },
     microvm::{MicroVm, Support},
-    network::{Remote, Services},
+    network::{Confinement, Remote, Services},
     plan_lineage::{Adoption, PlanVersion},
     registry::split_registry,
     run::{Attached, RunEnd, RunSpec},
@@ -62,6 +62,9 @@ pub struct NodePlan {
     /// The instances that run only while their environment is needed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub sleep: SleepPlan,
+    /// What the firewall closes to the instances of some environments.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub confinement: Confinement,
 }
 
 impl NodePlan {
@@ -210,6 +213,9 @@ pub struct InstanceSpec {
     /// Present if it is a database. Its agent then adds the script and the settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<Box<crate::manifest::Database>>,
+    /// Its restrictions. Its networks are in [`NodePlan::confinement`] instead, because they change while it runs.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sandbox: Sandbox,
 }
 
 /// What a route promises of the port that it leads to.
@@ -333,6 +339,9 @@ pub struct EdgeRoute {
     /// Whether the environment is stopped for a moment, because its data moves. Requests wait for a plan without this.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_paused: bool,
+    /// Whether search engines are told to leave its pages out, as those of a preview.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_unlisted: bool,
 }
 
 impl EdgeRoute {
@@ -351,6 +360,7 @@ impl EdgeRoute {
             own_instances,
             password: None,
             is_paused: false,
+            is_unlisted: false,
             is_stopped: false,
             wakes: BTreeSet::new(),
         }

@@ -85,17 +85,20 @@ pub fn expand(text: &str, values: &Values, room: &mut usize) -> Result<String, E
 
 /// Puts references in the place of values, in the output of a program that will be stored.
 pub fn redact(output: &str, values: &Values) -> String {
-    let filters = [Filter::None, Filter::Url, Filter::Json];
     let mut forms = Vec::new();
     for (name, value) in values {
         // Messages join the lines of an output.
-        let all =
-            filters.map(|filter| filter.apply(value)).into_iter().chain(value.lines().map(str::to_owned));
+        let all = encodings(value).into_iter().chain(value.lines().map(str::to_owned));
         forms.extend(all.filter(|form| form.len() >= REDACTED_BYTES_MIN).map(|form| (form, name)));
     }
     // One value may contain another.
     forms.sort_by_key(|(form, _)| std::cmp::Reverse(form.len()));
     forms.iter().fold(output.to_owned(), |text, (form, name)| text.replace(form, &format!("${OPEN}{name}}}")))
+}
+
+/// A value as it is, and as each filter of a reference writes it.
+pub fn encodings(value: &str) -> [String; 3] {
+    [Filter::None, Filter::Url, Filter::Json].map(|filter| filter.apply(value))
 }
 
 /// How a value is escaped.

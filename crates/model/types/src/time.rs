@@ -125,32 +125,6 @@ impl<'de> Deserialize<'de> for DurationMs {
     }
 }
 
-/// Rewrites the Unix times in a TLS library's certificate validity error as dates, and names the clock used. Other
-/// texts are unchanged.
-pub fn with_dates(why: &str) -> String {
-    let kinds = [
-        (
-            "certificate expired: verification time ",
-            "expired at",
-            "a clock is wrong, or the certificate has to be renewed",
-        ),
-        ("certificate not valid yet: verification time ", "is not valid before", "a clock is wrong"),
-    ];
-    for (words, bounded, so) in kinds {
-        let Some((before, rest)) = why.split_once(words) else { continue };
-        let mut numbers =
-            rest.split(|letter: char| !letter.is_ascii_digit()).filter_map(|text| text.parse::<u64>().ok());
-        if let (Some(clock_seconds), Some(bound_seconds)) = (numbers.next(), numbers.next()) {
-            let clock = Timestamp::from_ms(clock_seconds.saturating_mul(1000));
-            let bound = Timestamp::from_ms(bound_seconds.saturating_mul(1000));
-            return format!(
-                "{before}the certificate {bounded} {bound}, and this machine's clock says {clock}: {so}"
-            );
-        }
-    }
-    why.to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -175,15 +149,5 @@ mod tests {
         );
         assert!("5".parse::<DurationMs>().is_err());
         assert!("5 s".parse::<DurationMs>().is_err());
-    }
-
-    #[test]
-    fn certificate_validity_error_includes_dates() {
-        let seconds = "invalid peer certificate: certificate not valid yet: verification time 1700000000 (UNIX), but \
-                       certificate is not valid before 1800000000 (100000000 seconds in future)";
-        let dates = "invalid peer certificate: the certificate is not valid before 2027-01-15T08:00:00.000Z, and this \
-                     machine's clock says 2023-11-14T22:13:20.000Z: a clock is wrong";
-        assert_eq!(with_dates(seconds), dates);
-        assert_eq!(with_dates("connection refused"), "connection refused");
     }
 }

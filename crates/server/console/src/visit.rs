@@ -36,7 +36,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
 /// A page that opens the site. A redirect would belong to the login form, and our pages let forms lead to this server only.
 fn continue_to(host: &str, url: &str) -> Response {
     let title = format!("Opening {host}");
-    let content = html! { h1 { (title) } p { a href=(url) { "Continue" } } };
+    let content = html! { h1 { (title) } p { a #site href=(url) { "Continue" } } };
     let mut response = layout::public_page(&title, None, &content);
     if let Ok(refresh) = HeaderValue::try_from(format!("0;url={url}")) {
         response.headers_mut().insert(header::REFRESH, refresh);

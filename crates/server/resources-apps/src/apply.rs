@@ -70,8 +70,7 @@ pub(crate) async fn urls(
 /// Parses the body of an apply, and checks that the caller may apply it.
 fn read_body(http: &Http, caller: &Caller, org: OrgId, request: &RawRequest) -> Result<ApplyRequest> {
     let state = http.core.state();
-    let mut body = request.json::<ApplyRequest>()?;
-    previews::generate_route_passwords(&state, org, &mut body);
+    let body = request.json::<ApplyRequest>()?;
     previews::must_apply(&state, caller, org, &body)?;
     Ok(body)
 }
@@ -84,9 +83,10 @@ pub(crate) async fn prepare(
     org: OrgId,
     mut request: ApplyRequest,
 ) -> Result<Prepared> {
+    previews::restrict(&http.core.state(), org, &mut request)?;
     check_volumes(http, org, &request)?;
     standbys::check(http, org, &request)?;
-    let kept = KeptImages::of(http, org, &mut request);
+    let kept = KeptImages::of(http, org, &request);
     let images = image_pinning::pin(http, caller, org, &request.manifest, |workload| match workload {
         Some(name) => kept.choose(workload, request.digests.get(name)),
         None => kept.choose(workload, request.digest.as_ref()),
@@ -124,9 +124,9 @@ pub(crate) async fn prepare(
     }))
 }
 
-/// Overwrites the files of a planned manifest if the caller may not read the files of the environment's releases.
-/// Otherwise the caller could use plans to test guesses at their content. Returns whether any file was overwritten.
-fn mask_hidden_files(
+/// Overwrites the files and hidden values of a planned manifest if the caller may not read those of the environment's
+/// releases. Otherwise the caller could use plans to test guesses at them. Returns whether any was overwritten.
+fn mask_private_texts(
     state: &State,
     caller: &Caller,
     env: Option<&Environment>,
@@ -134,37 +134,39 @@ fn mask_hidden_files(
     warnings: &mut Vec<String>,
 ) -> bool {
     let releases = env.iter().flat_map(|env| &env.releases).filter_map(|id| state.releases.get(id));
-    let mut with_files = releases
-        .filter(|release| release.manifest.workloads().any(|(_, workload)| !workload.files.is_empty()));
-    if with_files.all(|release| instance_access::may_read_files(state, caller, release)) {
+    let mut private = releases.filter(|release| release.manifest.has_private_texts());
+    if private.clone().all(|release| instance_access::may_read_files(state, caller, release)) {
         return false;
     }
 
-    let mut is_masked = false;
-    for file in manifest.workloads_mut().flat_map(|(_, workload)| &mut workload.files) {
-        file.content = "\0".repeat(file.content.len()).into();
-        is_masked = true;
+    // A key is masked also if only an earlier release hides it.
+    for release in &mut private {
+        for (name, workload) in manifest.workloads_mut() {
+            workload
+                .hidden
+                .extend(release.manifest.workload(name).into_iter().flat_map(|it| it.hidden.clone()));
+        }
     }
+    manifest.hide_private_texts(|content| "\0".repeat(content.len()));
+
+    let is_masked = manifest.has_private_texts();
     if is_masked {
-        warnings.push(
-            "you may not read the files of some releases, so this plan shows each file as changed".to_owned(),
-        );
+        let warning = "you may not read the files and hidden values of some releases, so this plan shows each as changed";
+        warnings.push(warning.to_owned());
     }
     is_masked
 }
 
-/// `GET …/manifest`. Everyone who may read the environment gets it, but not always the content of its files.
+/// `GET …/manifest`. Everyone who may read the environment gets it, but not always its files and hidden values.
 pub(crate) async fn manifest(read: Read, env: EnvironmentRef) -> Result<ReleaseManifest> {
     let release = manifest_diff::target(&read.state, &env.record)
         .ok_or_else(|| missing(format_args!("a release of {}/{}", env.app, env.record.name)))?;
 
     let mut manifest = release.declared().clone();
-    let mut are_files_hidden = false;
-    if !instance_access::may_read_files(&read.state, &read.caller, release) {
-        for file in manifest.workloads_mut().flat_map(|(_, workload)| &mut workload.files) {
-            file.content = HIDDEN_FILE.into();
-            are_files_hidden = true;
-        }
+    let are_files_hidden =
+        manifest.has_private_texts() && !instance_access::may_read_files(&read.state, &read.caller, release);
+    if are_files_hidden {
+        manifest.hide_private_texts(|_| HIDDEN_FILE.to_owned());
     }
     Ok(ReleaseManifest { release: u64::from(release.number), manifest, are_files_hidden })
 }
@@ -178,10 +180,11 @@ pub(crate) async fn plan(
     mut request: ApplyRequest,
 ) -> Result<Versioned<PlanAnswer>> {
     check(&request.manifest)?;
+    let closing_note = previews::restrict(&http.core.state(), org, &mut request)?;
     check_volumes(http, org, &request)?;
     standbys::check(http, org, &request)?;
 
-    let kept = KeptImages::of(http, org, &mut request);
+    let kept = KeptImages::of(http, org, &request);
     let pinning =
         image_pinning::pin(http, caller, org, &request.manifest, |workload| kept.choose(workload, None));
     let (images, updates) = tokio::try_join!(pinning, kept.updates(http, caller, org, &request.manifest))?;
@@ -223,7 +226,7 @@ pub(crate) async fn plan(
 
     let env = existing_env(&state, org, &request).map(Arc::as_ref);
     // A caller who may not read the files of earlier releases must not learn from the plan whether they are equal.
-    let is_masked = mask_hidden_files(&state, caller, env, &mut manifest, &mut warnings);
+    let is_masked = mask_private_texts(&state, caller, env, &mut manifest, &mut warnings);
     let release_exists =
         !is_masked && env.is_some_and(|env| has_release(&state, env, &declared, &manifest, &images));
 
@@ -262,7 +265,7 @@ pub(crate) async fn plan(
 
     let (expiry_change, preview_warning) = previews::plan(&state, env_id, request.expires);
     changes.extend(expiry_change);
-    warnings.extend(preview_warning);
+    warnings.extend(preview_warning.into_iter().chain(closing_note));
 
     warnings.extend(unconfirmed.warnings);
     if let Some(env_id) = env_id {
@@ -277,7 +280,7 @@ pub(crate) async fn plan(
     warnings.extend(undone_changes::warnings(&state, &applier, &changes));
 
     let answer = PlanAnswer {
-        changes: manifest_diff::without_file_hashes(changes),
+        changes: manifest_diff::shown(&state, env, Some(&request.manifest), changes),
         image: images.main().clone(),
         images: images.by_workload(&manifest),
         newer_images: updates.newer,

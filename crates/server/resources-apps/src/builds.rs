@@ -165,7 +165,7 @@ async fn describe_job(
         checkout: None,
         status: None,
         has_urls: true,
-        has_pull_policies: true,
+        has_keys_of_1_2: true,
         release: None,
     };
 

@@ -7,6 +7,7 @@ use crate::{
 use holdfast_api::{ApplyRequest, Code, DatabaseRestoreRequest, DatabaseUpgradeRequest};
 use holdfast_domain::{
     Command, State,
+    copies::CopyKind,
     state::Release,
     volumes::{Restoration, Restore, Source, Volume, VolumeCommand},
 };
@@ -52,10 +53,7 @@ fn only_database(state: &State, volume: &VolumeRef, image: &str, version: u32) -
     manifest.secrets.formats.retain(|secret, _| login_secrets(name).contains(secret));
     manifest.secrets.required.clear();
     manifest.image = Default::default();
-    manifest.tasks.clear();
-    manifest.routes.clear();
     manifest.sleep_after = None;
-    manifest.network = Default::default();
     manifest.deploy = DeployPolicy {
         deadline: RESTORE_DEADLINE,
         stable: DurationMs::from_ms(0),
@@ -67,17 +65,15 @@ fn only_database(state: &State, volume: &VolumeRef, image: &str, version: u32) -
         process.keep_awake = false;
         if let Some(database) = &mut process.database {
             database.version = version;
-            database.isolated = true;
-            database.standby = None;
-            database.copy_from = None;
-            database.copy_to_previews = false;
             // The restored data already has the extensions that were installed at its time.
             database.extensions.clear();
         }
     }
 
-    deploy_command::check(&manifest)?;
-    Ok(manifest)
+    let terms =
+        state.copy_terms(CopyKind::RestoredDatabase, &manifest).map_err(|why| would_be_refused(&why))?;
+    deploy_command::check(&terms.manifest)?;
+    Ok(terms.manifest)
 }
 
 /// The release that declares the database of a volume: the one that serves, or else the last one that had the volume.

@@ -14,12 +14,11 @@ use std::{collections::BTreeSet, sync::Arc};
 
 /// The command that applies a changed copy of an environment's manifest, with these images.
 ///
-/// # Errors
-/// It would open a route that a failed deploy has closed. The user has seen no plan that warns of that.
+/// Routes that a failed deploy or a rollback has kept closed stay so, because the user has seen no plan.
 pub(crate) async fn derived_command(
     http: &Http,
     org: OrgId,
-    request: ApplyRequest,
+    mut request: ApplyRequest,
     images: Pins,
 ) -> Result<Command> {
     let state = http.core.state();
@@ -27,12 +26,8 @@ pub(crate) async fn derived_command(
         let apply = Command::Deploy(command(http, org, request, images).await);
         return Ok(adoption::with_adoption(http, apply, BTreeSet::new()));
     };
-    if let Some(route) = state.routes_closed_by_failure(env).first() {
-        let name = &route.matches;
-        let detail =
-            format!("a deploy that failed has restricted the route {name}, and this would open it again");
-        let hint = "holdfast apply, with the restriction to keep it, or without to open the route";
-        return Err(refused(Code::Conflict, detail).with_hint(hint));
+    if !state.routes_kept_closed(env).is_empty() {
+        request.manifest = state.with_kept_restrictions(env, &request.manifest);
     }
 
     adoption::check_before_finalising(http, org, &request, &images)?;

@@ -52,7 +52,7 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeli
         failed: failed_instance,
         previous_release: previous_release.map(u64::from),
         are_changes_forgotten: previous.is_some() && releases.is_none(),
-        changes: manifest_diff::without_file_hashes(changes),
+        changes: manifest_diff::shown(&state, Some(&env.record), None, changes),
     })
 }
 

@@ -144,6 +144,7 @@ fn from_view(recorded: &holdfast_domain::view::DeployRow) -> Deploy {
         release: recorded.release,
         kind: recorded.kind,
         only: None,
+        reopens: false,
         state: recorded.state,
         started: started(recorded),
         deadline: recorded.deadline,

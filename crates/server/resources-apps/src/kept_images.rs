@@ -31,13 +31,12 @@ pub(crate) struct Updates {
 }
 
 impl KeptImages {
-    /// Until the upgrade to version 1.2 is finalised, nothing is kept, and the request loses its pull policies.
-    pub(crate) fn of(http: &Http, org: OrgId, request: &mut ApplyRequest) -> Self {
+    /// Until the upgrade to version 1.2 is finalised, nothing is kept.
+    pub(crate) fn of(http: &Http, org: OrgId, request: &ApplyRequest) -> Self {
         let state = http.core.state();
         let mut kept = Self { images: Vec::new(), current: None };
-        if !state.supports(Feature::V1_2) {
-            request.manifest.remove_pull_policies();
-        } else if let Some(env) = existing_env(&state, org, request)
+        if state.supports(Feature::V1_2)
+            && let Some(env) = existing_env(&state, org, request)
             && !request.pull
         {
             kept.images = state.kept_images(env, &request.manifest, http.core.now());

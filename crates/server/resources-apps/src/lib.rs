@@ -21,6 +21,7 @@ pub mod instances;
 mod keeping;
 mod kept_images;
 mod layers;
+mod log_redaction;
 mod logs;
 mod maintenance;
 pub mod manifest_diff;

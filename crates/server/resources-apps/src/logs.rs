@@ -14,7 +14,7 @@
 //! Invariants: a node answers only its own asks; an ask and its upload end when the client disconnects; logs are not stored
 //! here; only nodes that have had an instance of an environment are asked for its logs.
 
-use crate::remote_agents;
+use crate::{log_redaction::Redaction, remote_agents};
 use axum::{
     Json,
     extract::{self, Request},
@@ -23,7 +23,11 @@ use axum::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt,
+    future::join_all,
+    stream::{BoxStream, FuturesUnordered},
+};
 use holdfast_api::{Code, LogList, LogRow, LogSelect, LogsAsk, LogsQuery, RemoteLogsAsk};
 use holdfast_domain::{Feature, State};
 use holdfast_server_cluster::Forwarded;
@@ -67,7 +71,8 @@ pub(crate) async fn logs(
     let LogsQuery { lines, previous, since, until, stream, content, grep, follow, tail, .. } = query;
     let select = LogSelect { env, list: false, lines, previous, since, until, stream, content, grep };
     let tail_lines = tail.unwrap_or(TAIL);
-    let request = LogsAsk { ask: 0, instance, tail_lines, follow, select: Some(select) };
+    let mut request = LogsAsk { ask: 0, instance, tail_lines, follow, select: Some(select) };
+    let redaction = Redaction::of(&http, &caller, org, &mut request).await?;
 
     // If the client is connected to another server, this one only tells the agent to upload the log to that server.
     let forwarded = parts.extensions.get::<Forwarded>().copied();
@@ -97,12 +102,17 @@ pub(crate) async fn logs(
     }
 
     let node_name = state.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
-    let read = match upload {
+    let mut upload = match upload {
         Ok(read) => read,
         Err(NoAnswer::NotConnected(why)) => return Err(no_answer(&node_name, why)),
         Err(NoAnswer::Silent(why)) => return Err(no_answer(&node_name, &why)),
         Err(NoAnswer::Stopping) => return Err(refused(Code::Unavailable, "the server is stopping")),
     };
+    let mut read = futures_util::stream::poll_fn(move |context| upload.poll_recv(context)).boxed();
+    if let Some(redaction) = redaction {
+        read = redaction.apply(read);
+    }
+
     let applied = http.core.applied();
     Ok(respond(LogStream { http: http.clone(), caller, form, read, applied, stopping, _permit: permit }))
 }
@@ -330,7 +340,7 @@ struct LogStream {
     http: Http,
     caller: Caller,
     form: Form,
-    read: mpsc::Receiver<Bytes>,
+    read: BoxStream<'static, Bytes>,
     applied: watch::Receiver<EventId>,
     stopping: Stopping,
     _permit: StreamPermit,
@@ -347,7 +357,7 @@ impl Producer for LogStream {
                 return None;
             }
             tokio::select! {
-                chunk = self.read.recv() => {
+                chunk = self.read.next() => {
                     let chunk = chunk?;
                     if !self.caller.is_still_valid(&self.http) {
                         return None;

@@ -1,8 +1,12 @@
 //! What an apply has to do with previews.
 
 use holdfast_api::{ApplyRequest, Difference};
-use holdfast_domain::{Command, State, previews::PreviewCommand};
-use holdfast_server_http::{Caller, Result};
+use holdfast_domain::{
+    Command, State,
+    copies::{CopyKind, CopyTerms},
+    previews::PreviewCommand,
+};
+use holdfast_server_http::{Caller, Result, submission::would_be_refused};
 use holdfast_types::{DurationMs, EnvId, OrgId, manifest::EnvLabel};
 
 /// Fails unless the caller may apply to this name. What a role on previews may do there is decided with the command.
@@ -14,18 +18,19 @@ pub(crate) fn must_apply(state: &State, caller: &Caller, org: OrgId, request: &A
     caller.must_reach(state, scope)
 }
 
-/// Has a preview generate the passwords of its routes, because it gets no secret of another environment. A value
-/// that comes with the apply is left out: that of a Compose file is usually production's.
-pub(crate) fn generate_route_passwords(state: &State, org: OrgId, request: &mut ApplyRequest) {
+/// Gives an apply to a preview the terms of a copy. Returns a note if that has closed some of its routes.
+pub(crate) fn restrict(state: &State, org: OrgId, request: &mut ApplyRequest) -> Result<Option<String>> {
     let label = EnvLabel { app: request.manifest.app.clone(), env: request.env.clone() };
     if request.expires.is_none() && !state.env_of(org, &label).is_some_and(|env| state.is_preview(env)) {
-        return;
+        return Ok(None);
     }
-    for name in request.manifest.route_passwords() {
-        request.secrets.remove(&name);
-        request.manifest.secrets.required.remove(&name);
-        request.manifest.secrets.generate.insert(name);
-    }
+
+    let CopyTerms { manifest, own_secrets, note, .. } = state
+        .copy_terms(CopyKind::Preview(org, &request.env), &request.manifest)
+        .map_err(|rejection| would_be_refused(&rejection))?;
+    request.manifest = manifest;
+    request.secrets.retain(|name, _| !own_secrets.contains(name));
+    Ok(note)
 }
 
 /// The command of an apply that may create or renew a preview.

@@ -124,6 +124,26 @@ async fn variable_rows(http: &Http, state: &State, org: OrgId, env: EnvId) -> Ve
     rows
 }
 
+/// The name and the value of each secret in the stored versions of an environment.
+pub(crate) async fn stored_values(
+    http: &Http,
+    state: &State,
+    org: OrgId,
+    env: EnvId,
+) -> Result<Vec<(String, String)>> {
+    let Some(bundle) = state.secrets.bundles.get(&env) else { return Ok(Vec::new()) };
+    let all =
+        bundle.versions.values().flat_map(|version| &version.values).filter(|(_, value)| !value.is_plain());
+    let distinct: BTreeMap<_, _> = all.map(|(name, value)| ((name, value.since), value)).collect();
+
+    let key = unwrap_data_key(http, env, &bundle.key).await?;
+    let mut values = Vec::new();
+    for ((name, _), value) in distinct {
+        values.push((name.to_string(), decrypt(&key, (org, env), name, value)?.reveal().to_owned()));
+    }
+    Ok(values)
+}
+
 /// The names of an environment's secrets and variables, with the values of the plain ones.
 pub(crate) async fn plain_values(
     http: &Http,

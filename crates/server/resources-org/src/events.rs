@@ -431,7 +431,7 @@ pub(crate) fn data(event: &Event) -> Value {
             hide_encrypted_values(&mut data)
         }
         Event::Git(_) => hide_encrypted_values(&mut data["change"]),
-        Event::ReleaseCreated { manifest, .. } => hide_files(manifest, &mut data),
+        Event::ReleaseCreated { manifest, .. } => hide_private_texts(manifest, &mut data),
         _ => {}
     }
     let Value::Object(fields) = &mut data else { return data };
@@ -471,19 +471,15 @@ fn variant_fields(event: &Event) -> Value {
     }
 }
 
-/// Replaces the content of a release's files by their sizes. The hash of the release goes too, because it covers them.
-fn hide_files(manifest: &Manifest, fields: &mut Value) {
-    let mut shown = manifest.clone();
-    let mut has_files = false;
-    for file in shown.workloads_mut().flat_map(|(_, workload)| &mut workload.files) {
-        file.content = format!("({} bytes)", file.content.len()).into();
-        has_files = true;
-    }
+/// Replaces the content of a release's files by their sizes, and leaves its hidden values out. The hash of the release goes
+/// too, because it covers them.
+fn hide_private_texts(manifest: &Manifest, fields: &mut Value) {
+    let Some(fields) = fields.as_object_mut().filter(|_| manifest.has_private_texts()) else { return };
 
-    if has_files && let Some(fields) = fields.as_object_mut() {
-        fields.insert("manifest".to_owned(), serde_json::to_value(shown).unwrap_or_default());
-        fields.remove("content");
-    }
+    let mut shown = manifest.clone();
+    shown.hide_private_texts(|content| format!("({} bytes)", content.len()));
+    fields.insert("manifest".to_owned(), serde_json::to_value(shown).unwrap_or_default());
+    fields.remove("content");
 }
 
 /// Replaces a long value by its size, and removes a secret.

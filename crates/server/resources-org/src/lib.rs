@@ -56,6 +56,7 @@ handlers! {
     MEMBER_SET: write(users::set),
     MEMBER_GRANT: write(users::grant),
     MEMBER_REMOVE: write(users::remove),
+    MEMBER_REMOVAL: write(users::remove_and_hand_over),
     MEMBER_LINK: write(users::link),
     MEMBER_UNLINK: write(users::unlink),
     QUOTAS: read(quotas::list),

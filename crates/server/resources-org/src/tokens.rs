@@ -44,6 +44,10 @@ fn row(state: &State, caller: &Caller, id: TokenId, token: &Token) -> Option<Tok
             Some(Holder::Person(id)) => state.people.get(id).map(|person| person.name.clone()),
             _ => None,
         },
+        maker: match token.connection {
+            None => token.maker.and_then(|id| state.people.get(&id)).map(|person| person.name.clone()),
+            Some(_) => None,
+        },
         scopes: match &token.holder {
             Some(Holder::Service(scopes)) => Some(scopes.iter().map(ToString::to_string).collect()),
             _ => None,

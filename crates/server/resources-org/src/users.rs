@@ -2,11 +2,12 @@
 
 use crate::{grants, tokens};
 use holdfast_api::{
-    Code, GrantRequest, OwnTokenRequest, Page, PasswordChange, PersonChange, PersonIdentity, PersonRequest,
-    PersonRow, TokenRow, Whoami,
+    Code, GrantRequest, OwnTokenRequest, Page, PasswordChange, PersonChange, PersonIdentity, PersonRemoval,
+    PersonRequest, PersonRow, TokenRow, Whoami,
 };
 use holdfast_domain::{
     Actor, Command, NewToken, State, TokenCommand, UserCommand,
+    ended_rights::HandOver,
     state::{Holder, Identity, Person},
 };
 use holdfast_server_core::Secret;
@@ -24,9 +25,8 @@ pub(crate) struct UserRef {
 
 impl UserRef {
     /// Finds a user that exists for the caller.
-    fn named(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+    fn named(state: &State, caller: &Caller, name: &str) -> Result<Self> {
         caller.must_be_no_service(state)?;
-        let name = &path["name"];
         if let Ok(parsed_name) = name.parse::<Name>()
             && let Some(&id) = state.person_names.get(&parsed_name)
             && let Some(record) = state.people.get(&id)
@@ -40,8 +40,11 @@ impl UserRef {
 
 impl FromPath for UserRef {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
-        let user = Self::named(state, caller, path)?;
+        let user = Self::named(state, caller, &path["name"])?;
         caller.must_manage(state, Actor::Person(user.id))?;
+        if user.record.granted.roles.is_empty() {
+            caller.must_reach(state, state.org_scope(user.record.org))?;
+        }
         Ok(user)
     }
 
@@ -69,7 +72,10 @@ pub(crate) async fn list(read: Read, (): ()) -> Result<Page<PersonRow>> {
 fn row(read: &Read, id: PersonId, person: &Person, now: Timestamp) -> Option<PersonRow> {
     let state = &read.state;
     let roles = grants::visible(state, &read.caller, Actor::Person(id));
-    if roles.is_empty() {
+    // The roles of a user may all have ended with their apps.
+    let is_without_roles =
+        person.granted.roles.is_empty() && read.caller.reaches(state, state.org_scope(person.org));
+    if roles.is_empty() && !is_without_roles {
         return None;
     }
 
@@ -108,7 +114,7 @@ pub(crate) async fn create(write: Write<PersonRequest>, (): ()) -> Result<Comman
 
 /// `POST /v1/members/{name}/roles`
 pub(crate) async fn grant(write: Write<GrantRequest>, (): ()) -> Result<Command> {
-    let user = UserRef::named(&write.state, &write.caller, &write.path)?;
+    let user = UserRef::named(&write.state, &write.caller, &write.path["name"])?;
     write.precondition.check(user.version())?;
     grants::change(&write, Actor::Person(user.id), user.record.org)
 }
@@ -130,7 +136,21 @@ pub(crate) async fn set(write: Write<PersonChange>, user: UserRef) -> Result<Com
 
 /// `DELETE /v1/members/{name}`: the user's sessions and tokens end.
 pub(crate) async fn remove(_: Write, user: UserRef) -> Result<Command> {
-    Ok(Command::User(UserCommand::Remove { person: user.id }))
+    Ok(Command::User(UserCommand::Remove { person: user.id, hand_over: HandOver::default() }))
+}
+
+/// `POST /v1/members/{name}/removal`
+pub(crate) async fn remove_and_hand_over(write: Write<PersonRemoval>, user: UserRef) -> Result<Command> {
+    let Write { state, caller, body, .. } = &write;
+    for token in
+        body.hand_over.iter().filter(|id| state.tokens.get(*id).is_some_and(|it| it.maker == Some(user.id)))
+    {
+        caller.must_manage(state, Actor::Token(*token))?;
+    }
+
+    let to = body.to.as_ref().map(|name| UserRef::named(state, caller, name.as_str())).transpose()?;
+    let hand_over = HandOver { tokens: body.hand_over.iter().copied().collect(), to: to.map(|heir| heir.id) };
+    Ok(Command::User(UserCommand::Remove { person: user.id, hand_over }))
 }
 
 /// `POST /v1/members/{name}/identity`

@@ -6,7 +6,7 @@ use holdfast_types::{DurationMs, cookie};
 
 /// The name of a cookie. Plain HTTP is only served on loopback addresses; over TLS it has [`cookie::HOST_PREFIX`].
 pub(crate) struct CookieName {
-    pub(crate) name: &'static str,
+    pub(crate) name: std::borrow::Cow<'static, str>,
     pub(crate) same_site: &'static str,
 }
 

@@ -146,6 +146,12 @@ pub fn may_read_files(state: &State, caller: &Caller, release: &Release) -> bool
     may_exec && check_namespaces(state, caller, release).is_ok()
 }
 
+/// Whether a caller gets the logs of an environment as they are, because a command there would show its secrets anyway.
+pub fn may_read_secrets_in_logs(state: &State, caller: &Caller, env: EnvId) -> bool {
+    let may_exec = state.env_scope(env).is_some_and(|scope| caller.may(state, Permission::Exec, &scope));
+    may_exec && check_inputs(state, caller, env).is_ok()
+}
+
 async fn check(http: &Http, caller: &Caller, Target { env, through }: Target<'_>) -> Result<()> {
     let state = http.core.state();
     // The volumes of a purged environment have no instances, and their handlers have checked the caller's role.

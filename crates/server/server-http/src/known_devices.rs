@@ -18,7 +18,8 @@ use sha2::{Digest, Sha256};
 const KNOWN_DEVICE_TTL: DurationMs = DurationMs::from_secs(365 * 24 * 3600);
 /// How long a login waits for the key that signs device cookies; it then proceeds without it.
 const DEVICE_KEY_WAIT: DurationMs = DurationMs::from_secs(2);
-const COOKIE: CookieName = CookieName { name: cookie::DEVICE, same_site: "Strict" };
+const COOKIE: CookieName =
+    CookieName { name: std::borrow::Cow::Borrowed(cookie::DEVICE), same_site: "Strict" };
 
 /// A device in which a user has logged in before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

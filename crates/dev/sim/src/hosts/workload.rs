@@ -165,7 +165,10 @@ impl SimHosts {
                 (format!("scale web={replicas}"), scale)
             }
             3 | 4 => ("restart".to_owned(), DeployCommand::Restart { env, ports }),
-            5 => ("rollback".to_owned(), DeployCommand::Rollback { env, release: None, ports }),
+            5 => (
+                "rollback".to_owned(),
+                DeployCommand::Rollback { restrictions: Default::default(), env, release: None, ports },
+            ),
             _ => return Some((format!("delete {env}"), self.delete(env))),
         };
         Some((format!("{verb} {env}"), Command::Deploy(command)))

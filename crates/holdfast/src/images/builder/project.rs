@@ -26,10 +26,12 @@ use holdfast_api::{
     builds::{BuildCall, BuildJob, Checkout, CommitApply},
     git::VALUES_OF_PREVIEWS,
 };
-use holdfast_compose::{Answer, Deployed, Entry, Folder, Input, Message, ReadError, Topic, Translation};
+use holdfast_compose::{
+    Answer, Deployed, Entry, Folder, Input, Message, Purpose, ReadError, Topic, Translation,
+};
 use holdfast_dockerfile::{Parent, resolve};
 use holdfast_manifest::{at_origins, deployed, deployed_release};
-use holdfast_types::{SecretKey, manifest::RouteUrls};
+use holdfast_types::{Name, SecretKey, manifest::RouteUrls};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
@@ -42,6 +44,13 @@ pub(super) struct Project {
     /// The builds, by their references in the manifest.
     pub(super) builds: BTreeMap<String, Inputs>,
     pub(super) consent: Rc<Consent>,
+}
+
+/// The manifest of a commit, with the values of its secrets.
+struct Read {
+    loaded: Loaded,
+    secrets: BTreeMap<SecretKey, SecretText>,
+    missing_env_files: BTreeMap<Name, String>,
 }
 
 /// Reads the project in a checked-out commit, and prepares its builds and the request that deploys it.
@@ -78,9 +87,10 @@ pub(super) async fn read(
             "a manifest is used alone; name only one with: holdfast git connect --file PATH",
         ));
     }
-    let (loaded, secrets) = if has_manifest {
+    let Read { loaded, secrets, missing_env_files } = if has_manifest {
         let consent = Rc::new(Consent::new(files::parent(manifest_path), &grants));
-        (manifest::read(manifest_path, env, &consent)?, BTreeMap::new())
+        let loaded = manifest::read(manifest_path, env, &consent)?;
+        Read { loaded, secrets: BTreeMap::new(), missing_env_files: BTreeMap::new() }
     } else {
         translate(job, checkout, &selection, &grants, env, &mut notes)?
     };
@@ -93,8 +103,8 @@ pub(super) async fn read(
         ));
     }
 
-    if !job.has_pull_policies {
-        manifest.remove_pull_policies();
+    if !job.has_keys_of_1_2 {
+        manifest.remove_keys_of_1_2();
     }
 
     let mut urls = RouteUrls::default();
@@ -126,7 +136,7 @@ pub(super) async fn read(
     let project = if is_pull_request { None } else { project_id::of_folder(Path::new(".")) };
     let request = ApplyRequest { secrets, project, ..ApplyRequest::new(job.env.clone(), manifest) };
     let build_secrets = manifest::build_secrets(&request.manifest, &declared_builds);
-    Ok(Project { apply: CommitApply { request, notes, build_secrets }, builds, consent })
+    Ok(Project { apply: CommitApply { request, notes, build_secrets, missing_env_files }, builds, consent })
 }
 
 /// Makes a folder of the commit the current directory, unless it is a link that leads out of the commit.
@@ -162,8 +172,7 @@ fn select_files(paths: &[String]) -> Result<Selection, Failure> {
     Ok(Selection { dir: None, files })
 }
 
-/// Translates the project in the current directory, which has no manifest of its own. Returns the resulting manifest
-/// and the values of its secrets.
+/// Translates the project in the current directory, which has no manifest of its own.
 ///
 /// All notes of the translation are printed. The notes that the user must act on are also added to `notes`.
 fn translate(
@@ -173,7 +182,7 @@ fn translate(
     grants: &Grants,
     env: manifest::Target<'_>,
     notes: &mut Vec<String>,
-) -> Result<(Loaded, BTreeMap<SecretKey, SecretText>), Failure> {
+) -> Result<Read, Failure> {
     // A Compose file in a subfolder may mount all that is in the app's folder.
     let home = Some(Path::new("."));
     let env_files = [];
@@ -195,6 +204,10 @@ fn translate(
             release: job.release.as_ref().map(deployed_release),
             variables: Some(job.variables.keys().cloned().collect()),
             ..job.status.clone().map(deployed).unwrap_or_default()
+        },
+        purpose: match checkout.pull {
+            Some(_) => Purpose::Preview { secrets: BTreeSet::new(), has_named_env_files: false },
+            None => Purpose::Deploy,
         },
         ..project.input()
     };
@@ -219,7 +232,7 @@ fn translate(
         .map_err(|errors| refused(&at_origins(&translation, &errors), job, checkout))?;
     let secrets =
         translation.secrets.into_iter().map(|(name, value)| (name, SecretText::new(value))).collect();
-    Ok((loaded, secrets))
+    Ok(Read { loaded, secrets, missing_env_files: translation.missing_env_files })
 }
 
 fn no_project(problem: &compose::ProjectError) -> Failure {

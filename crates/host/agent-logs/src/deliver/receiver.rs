@@ -3,7 +3,6 @@
 use super::{Entry, SendError, otlp::Otlp, syslog};
 use reqwest::Url;
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
-use rustls_platform_verifier::ConfigVerifierExt as _;
 use std::{
     fmt,
     path::{Path, PathBuf},
@@ -129,7 +128,7 @@ impl Receiver {
         // This fails if one is installed already.
         holdfast_tls::install_provider();
         let config = match &self.ca {
-            None => rustls::ClientConfig::with_platform_verifier().map_err(SendError::temporary)?,
+            None => holdfast_egress::Verifier::new(&[]).map_err(SendError::temporary)?.into_config(),
             Some(path) => {
                 let roots = read_roots(path)
                     .map_err(|error| SendError::Temporary(format!("{}: {error}", path.display())))?;

@@ -78,6 +78,9 @@ pub struct Entry {
     /// The instance's host name, if that outlives the instance.
     #[serde(default)]
     pub host_name: Option<String>,
+    /// Whether it may reach only other instances. A forwarded query would carry its data out.
+    #[serde(default)]
+    pub is_internal: bool,
 }
 
 impl Entry {
@@ -96,6 +99,7 @@ impl Entry {
             is_ready,
             is_starting: false,
             host_name: if spec.run.is_none() { spec.hostname.clone() } else { None },
+            is_internal: spec.sandbox.internal,
         }
     }
 
@@ -131,6 +135,7 @@ impl Entry {
             is_ready: instance.ready,
             is_starting: instance.starting,
             host_name: instance.host_name.clone(),
+            is_internal: false,
         })
     }
 }
@@ -378,6 +383,7 @@ pub(super) mod tests {
             is_ready,
             is_starting: false,
             host_name: None,
+            is_internal: false,
         }
     }
 

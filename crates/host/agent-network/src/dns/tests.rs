@@ -277,3 +277,17 @@ async fn environment_at_its_share_is_refused_and_named_while_others_resolve() {
     drop(held);
     assert_eq!(addresses(&resolver.query_from(own(4), &far).await), ["192.0.2.7"]);
 }
+
+#[tokio::test]
+async fn internal_process_resolves_only_the_names_of_the_cluster() {
+    let resolver = TestResolver::new();
+    let _nameserver = resolver.start_nameserver(own(3), &["--host-record=outside.test,192.0.2.7"]);
+    resolver.write("resolv.conf", &format!("nameserver {}\n", own(3)));
+    assert_eq!(addresses(&resolver.query("outside.test", TYPE::A).await), ["192.0.2.7"]);
+
+    let mut web = entry("acme/shop/prod/web", &[&resolver.from.to_string()], true);
+    web.is_internal = true;
+    resolver.set_table(&table_of(vec![web]));
+    assert_eq!(resolver.query("outside.test", TYPE::A).await.rcode(), RCODE::NameError);
+    assert_eq!(addresses(&resolver.query("all.web.internal", TYPE::A).await), [resolver.from.to_string()]);
+}

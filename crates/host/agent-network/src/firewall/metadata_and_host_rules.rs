@@ -1,6 +1,9 @@
 //! The firewall rules that close other hosts and the metadata services of clouds to instances.
 
-use crate::firewall::elements::Elements;
+use crate::firewall::{
+    confinement::{PRIVATE_FOUR, PRIVATE_SIX},
+    elements::Elements,
+};
 use holdfast_types::network::HostGroup;
 use std::{
     fmt::Write as _,
@@ -105,8 +108,8 @@ fn outside_chains(hosts: &[HostGroup], servers: &[SocketAddr], direction: &Direc
     // `::a9fe:a9fe` is the metadata address 169.254.169.254 behind NAT64.
     format!(
         "chain to_docker{suffix} {{
-    ip {address} {{ 10.0.0.0/8, 100.64.0.0/10, 172.16.0.0/12, 192.168.0.0/16, 198.18.0.0/15, 240.0.0.0/4 }} {refuse}
-    ip6 {address} fc00::/7 {refuse}
+    ip {address} {{ {PRIVATE_FOUR} }} {refuse}
+    ip6 {address} {PRIVATE_SIX} {refuse}
   }}
   chain to_outside{suffix} {{
     jump services{suffix}
@@ -120,6 +123,7 @@ fn outside_chains(hosts: &[HostGroup], servers: &[SocketAddr], direction: &Direc
     {routes}
     ip {address} @hosts4 {refuse}
     ip6 {address} @hosts6 {refuse}
+    iifname @public_only jump to_private
     accept
   }}\n"
     )

@@ -4,7 +4,8 @@
 //! that its host can reach. It cannot connect to other instances, to the control plane, to the metadata services of clouds,
 //! which have credentials of the host, or to any host except for its resolver and edges (`metadata_and_host_rules.rs`). Operators
 //! can open further services. From outside only edges can connect to instances. The same holds across hosts
-//! (`cross_host_rules.rs`), and through service addresses (`service_balancing.rs`).
+//! (`cross_host_rules.rs`), and through service addresses (`service_balancing.rs`). Some instances reach less
+//! (`confinement.rs`).
 //!
 //! The host's interfaces of all instances of an environment are in one interface group, and the rules refer to groups. So
 //! the rules change with environments and permissions, not with instances. Agents on the same machine do not affect each
@@ -15,6 +16,7 @@
 
 mod admission;
 mod batches;
+pub(crate) mod confinement;
 pub mod conntrack_shares;
 pub(crate) mod cross_host_rules;
 mod elements;
@@ -26,8 +28,8 @@ pub(crate) mod service_balancing;
 use crate::{
     config::NetworkConfig,
     firewall::{
-        batches::Batches, cross_host_rules::RemoteAccess, elements::Elements, forwarding::Family,
-        refusals::Refusals, service_balancing::Services,
+        batches::Batches, confinement::Confined, cross_host_rules::RemoteAccess, elements::Elements,
+        forwarding::Family, refusals::Refusals, service_balancing::Services,
     },
     ipam::{AddressPool, GROUPS, OVERLAY},
     veth,
@@ -86,6 +88,8 @@ pub struct Access {
     pub remote: RemoteAccess,
     /// Where service addresses lead.
     pub services: Services,
+    /// The instances that reach less than others.
+    pub confined: Confined,
 }
 
 /// The content of a table.
@@ -107,6 +111,7 @@ pub struct Firewall {
     groups: RangeInclusive<u32>,
     edges: Vec<Ipv6Addr>,
     services: Vec<SocketAddr>,
+    preview_networks: Vec<ipnet::IpNet>,
     /// Locked while rules are loaded.
     update: tokio::sync::Mutex<()>,
     batches: Batches,
@@ -139,6 +144,7 @@ impl Firewall {
             groups: addresses.groups(),
             edges: config.edges.clone(),
             services: config.services.clone(),
+            preview_networks: config.preview_networks.clone(),
             update: tokio::sync::Mutex::default(),
             batches: Batches::default(),
             loaded: Mutex::new(Err(none)),
@@ -369,6 +375,7 @@ impl Firewall {
         let firewall = [
             elements.declare("allowed", "devgroup . devgroup", pairs),
             access.remote.rules(&self.edges, &mut elements),
+            access.confined.rules(&self.preview_networks, &mut elements),
             metadata_and_host_rules::rules(&access.hosts, &self.services, &access.servers, &mut elements),
             services,
             self.chains(&ours),
@@ -405,8 +412,10 @@ impl Firewall {
     {NEEDED_ICMP}
     {ANTI_SPOOFING}
     jump label_new
-    socket mark {EDGE_MARK} accept
     ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 accept
+    iifname @internal meta l4proto tcp counter reject with tcp reset
+    socket mark {EDGE_MARK} accept
+    iifname @internal {REFUSE}
     jump services
     {NOT_OPENING} goto end_connection
     goto closed
@@ -423,10 +432,12 @@ impl Firewall {
     oifgroup < {GROUPS} oifname != \"{OVERLAY}*\" jump outside_overlay
     jump tracked
     {ANTI_SPOOFING}
+    jump to_separated
     jump share_iif
     iifgroup . oifgroup @allowed accept
     oifgroup >= {GROUPS} goto to_remote
     oifname \"{OVERLAY}*\" goto to_remote
+    iifname @internal {REFUSE}
     goto to_outside
   }}
   chain arriving {{

@@ -138,8 +138,8 @@ impl Refusals {
             let named = all.iter().take(NAMED_MAX).map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
             let more = if all.len() > NAMED_MAX { " and more" } else { "" };
             let text = format!(
-                "the firewall has refused its connections to {named}{more}: hosts and cloud metadata are closed; an \
-                 operator opens one with --allow-service {first}"
+                "the firewall has refused its connections to {named}{more}: hosts and cloud metadata are closed, and so are \
+                 private networks to previews; an operator opens one with --allow-service {first}"
             );
             notes.push(InstanceNote::new(NoteKind::ConnectionsRefused, text));
         }

@@ -450,6 +450,7 @@ async fn open_network(
         instance_range: config.instance_range,
         edges: config.edges.clone(),
         services: config.services.clone(),
+        preview_networks: config.preview_networks.clone(),
     };
     Network::open(tools, paths, &config, &existing, plan).await
 }

@@ -383,6 +383,7 @@ impl Host {
             job_memory: None,
             edges: self.edges.clone(),
             services: self.services.clone(),
+            preview_networks: Vec::new(),
             instance_range: self.range,
             registries: holdfast_egress::Policy::default().into(),
             logs_to: Vec::new(),

@@ -68,14 +68,6 @@ pub(crate) struct SpecInput<'a> {
     pub(crate) is_job: bool,
 }
 
-/// The capabilities of root in an instance: the usual ones of container engines, without raw sockets and device files.
-/// Without a device controller, a device file could give access to the disks of the host.
-#[rustfmt::skip]
-const CAPABILITIES: [&str; 12] = [
-    "CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_FSETID", "CAP_FOWNER", "CAP_SETGID", "CAP_SETUID", "CAP_SETFCAP",
-    "CAP_SETPCAP", "CAP_NET_BIND_SERVICE", "CAP_SYS_CHROOT", "CAP_KILL", "CAP_AUDIT_WRITE",
-];
-
 /// What Podman masks, and the other places where the kernel lists block devices and their file systems. Loop devices
 /// are the volumes of other tenants, and show their files, sizes and traffic.
 const MASKED: [&str; 24] = [
@@ -209,7 +201,7 @@ pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     let mut config = json!({
         "ociVersion": "1.0.2",
         "hostname": host_name(input.id, input.spec),
-        "root": {"path": input.root, "readonly": false},
+        "root": {"path": input.root, "readonly": input.spec.sandbox.read_only},
         "process": process(input)?,
         "mounts": mounts(input),
         "linux": {
@@ -256,7 +248,9 @@ fn masked_paths() -> Vec<PathBuf> {
 fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     let Identity { uid, gid, groups } = input.identity;
     // Only a process that runs as root gets any capabilities.
-    let capabilities: &[&str] = if *uid == 0 { &CAPABILITIES } else { &[] };
+    let bounding: Vec<String> =
+        input.spec.sandbox.kept_capabilities().map(|name| format!("CAP_{name}")).collect();
+    let capabilities: &[String] = if *uid == 0 { &bounding } else { &[] };
 
     let mut args = command(input.spec, input.image)?;
     if input.init.is_some() {
@@ -278,7 +272,7 @@ fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
         "env": env,
         "cwd": working_dir(input.spec, input.image),
         "noNewPrivileges": true,
-        "capabilities": {"bounding": CAPABILITIES, "permitted": capabilities, "effective": capabilities},
+        "capabilities": {"bounding": bounding, "permitted": capabilities, "effective": capabilities},
     });
     if input.is_job {
         // The kernel kills a job before any app when the host runs out of memory.

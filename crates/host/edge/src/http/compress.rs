@@ -76,52 +76,70 @@ const COMPRESSIBLE_TYPES: [&str; 18] = [
 #[derive(Clone, Copy, Debug)]
 pub struct Offer {
     env: EnvId,
-    coding: Coding,
+    /// `None` if this response stays plain, while that of another request may not.
+    coding: Option<Coding>,
+    is_head: bool,
 }
 
 impl Offer {
-    /// `None` if the response must not be compressed. `head` must still have all headers that the client has sent.
+    /// `None` if the route compresses nothing. `head` must still have all headers that the client has sent.
     pub fn of(route: &Route, head: &Parts) -> Option<Self> {
-        let coding = preferred_coding(&head.headers)?;
-        if !route.options.compress
-            || head.method == Method::HEAD
-            || has_directive(&head.headers, "no-transform")
-        {
-            return None;
-        }
-
-        // A page of another origin can make a browser send many guesses, and the lengths of compressed responses would
-        // tell which of them match a secret (BREACH). At a restricted route the client's address is a credential too.
-        let has_credentials = route.rules.is_restricted()
-            || [COOKIE, AUTHORIZATION, TOKEN].iter().any(|name| head.headers.contains_key(name));
-        if has_credentials && fetch_metadata::has_other_initiator(&head.headers) {
-            return None;
-        }
-        Some(Self { env: route.env, coding })
+        let is_head = head.method == Method::HEAD;
+        route.options.compress.then(|| Self { env: route.env, coding: allowed_coding(route, head), is_head })
     }
 
     /// Compresses the response of an instance, if it suits that and the edge has the room.
     pub fn apply(self, compression: &Compression, response: &mut Response<Download>) {
-        let length = response.body().size_hint().exact();
-        if response.body().is_end_stream() || !is_compressible(response.status(), response.headers(), length)
-        {
+        let status = response.status();
+        let length = if self.is_head {
+            response.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok())
+        } else {
+            response.body().size_hint().exact()
+        };
+        let is_part = matches!(status, StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED);
+        let may_vary = if is_part {
+            // It needs the `Vary` of the whole response (RFC 9110, 15.4.5), of which it says little.
+            response.headers().get(CONTENT_TYPE).is_none_or(is_compressible_type)
+        } else {
+            is_compressible(status, response.headers(), length)
+        };
+        if !may_vary {
             return;
         }
 
         // Caches must know that the response depends on this header, also if it stays plain this time.
+        let has_body = !response.body().is_end_stream();
         let headers = response.headers_mut();
         if !elements(headers, VARY).any(|name| name == b"*" || name.eq_ignore_ascii_case(b"accept-encoding"))
         {
             headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
         }
-        let Some(encoder) = compression.encoder(self.env, self.coding, length) else { return };
+        let Some(coding) = self.coding else { return };
+        if is_part || self.is_head || !has_body {
+            return;
+        }
+        let Some(encoder) = compression.encoder(self.env, coding, length) else { return };
 
-        headers.insert(CONTENT_ENCODING, HeaderValue::from_static(self.coding.name()));
+        headers.insert(CONTENT_ENCODING, HeaderValue::from_static(coding.name()));
         headers.remove(CONTENT_LENGTH);
         headers.remove(ACCEPT_RANGES);
         let source = std::mem::replace(response.body_mut(), Download::Page(None));
         *response.body_mut() = Download::Compressed(Box::new(Compressing::new(source, encoder)));
     }
+}
+
+/// The coding for the response to a request, if it may have one.
+fn allowed_coding(route: &Route, head: &Parts) -> Option<Coding> {
+    let coding = preferred_coding(&head.headers)?;
+    if has_directive(&head.headers, "no-transform") {
+        return None;
+    }
+
+    // A page of another origin can make a browser send many guesses, and the lengths of compressed responses would
+    // tell which of them match a secret (BREACH). At a restricted route the client's address is a credential too.
+    let has_credentials = route.rules.is_restricted()
+        || [COOKIE, AUTHORIZATION, TOKEN].iter().any(|name| head.headers.contains_key(name));
+    if has_credentials && fetch_metadata::has_other_initiator(&head.headers) { None } else { Some(coding) }
 }
 
 /// The coding with the greatest weight in `Accept-Encoding`, and zstd of two equal ones (RFC 9110, 12.5.3).
@@ -159,7 +177,7 @@ fn weight_of(parameter: &[u8]) -> f32 {
 }
 
 fn is_compressible(status: StatusCode, headers: &HeaderMap, length: Option<u64>) -> bool {
-    if status.is_informational() || matches!(status.as_u16(), 204..=206 | 304) {
+    if status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::RESET_CONTENT) {
         return false;
     }
     if length.is_some_and(|length| !(LENGTH_MIN..=LENGTH_MAX).contains(&length)) {

@@ -14,20 +14,28 @@ const VALUES_MAX: usize = 2;
 
 /// One of the cookies. Environments that share a host name each have their own.
 #[derive(Clone, Copy, Debug)]
-pub enum Cookie {
-    /// The secret of a browser, to which its tickets are bound.
-    Nonce,
+pub enum Cookie<'a> {
+    /// A secret of a browser, to which tickets are bound. It is named after this hash of it, so that tabs do not overwrite
+    /// each other's.
+    Nonce(&'a str),
     /// A visitor's session.
     Session(EnvId),
     /// The key of the team's link during maintenance.
     Team(EnvId),
 }
 
-impl Cookie {
+/// The values of all nonces in a request.
+pub fn nonces<'a>(origin: &Origin, headers: &'a HeaderMap) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let prefix = Cookie::Nonce("").name(origin);
+    let pairs = cookie_pairs(headers).filter(move |pair| pair.starts_with(prefix.as_bytes()));
+    pairs.filter_map(|pair| pair.splitn(2, |byte| *byte == b'=').nth(1))
+}
+
+impl Cookie<'_> {
     fn name(self, origin: &Origin) -> String {
         let prefix = if origin.is_secure() { HOST_PREFIX } else { "" };
         match self {
-            Self::Nonce => format!("{prefix}{EDGE_PREFIX}nonce"),
+            Self::Nonce(hash) => format!("{prefix}{EDGE_PREFIX}nonce{hash:.8}"),
             Self::Session(env) => format!("{prefix}{EDGE_PREFIX}{:016x}", env.as_u128() as u64),
             Self::Team(env) => format!("{prefix}{EDGE_PREFIX}team-{:016x}", env.as_u128() as u64),
         }

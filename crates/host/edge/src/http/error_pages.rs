@@ -148,13 +148,21 @@ pub fn refusal(refusal: Refusal, id: &HeaderValue, form: Form) -> Response<Downl
 
 /// A page with one paragraph of plain text. `link` is a label and a URL.
 pub fn html(title: &'static str, text: &str, link: Option<(&'static str, &str)>) -> Response<Download> {
-    let mut content = format!("<p>{}</p>", escaped(text));
-    if let Some((label, url)) = link {
-        content.push_str(&format!("<p><a href=\"{}\">{label}</a></p>", escaped(url)));
-    }
+    private_page(title, &format!("<p>{}</p>{}", escaped(text), link.map(link_paragraph).unwrap_or_default()))
+}
 
+/// A page with a link, and a `script` element that follows it.
+pub fn html_with_script(title: &'static str, link: (&'static str, &str), script: &str) -> Response<Download> {
+    private_page(title, &(link_paragraph(link) + script))
+}
+
+fn link_paragraph((label, url): (&'static str, &str)) -> String {
+    format!("<p><a href=\"{}\">{label}</a></p>", escaped(url))
+}
+
+fn private_page(title: &'static str, content: &str) -> Response<Download> {
     // The address of the page may have a ticket, which the app must not get as the referrer.
-    let mut response = page(HTML, document(title, &content));
+    let mut response = page(HTML, document(title, content));
     response.headers_mut().insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     response
 }

@@ -59,6 +59,8 @@ pub struct Exchange {
     pub rewrite: Option<Rewrite>,
     /// Whether the request has the password of its route, which the app does not get.
     pub has_password: bool,
+    /// Whether its response tells search engines to leave it out.
+    pub is_unlisted: bool,
     /// What it has shown to a login or a maintenance.
     pub pass: Option<Box<Pass>>,
     /// Present if its response may be compressed.
@@ -198,6 +200,7 @@ impl Exchange {
             id,
             options: route.options,
             has_password: route.rules.basic_auth.is_some(),
+            is_unlisted: route.is_unlisted,
             pass: None,
             compression: Offer::of(route, head),
             passive: Passive::of(route, head, origin),

@@ -10,8 +10,9 @@ use super::{
     headers::Origin,
     https_redirect,
     login::{self, Login},
-    maintenance,
+    login_round, maintenance,
     pass::Pass,
+    siblings,
 };
 use crate::routing_table::{Paths, Route, Table};
 use holdfast_types::{
@@ -42,12 +43,18 @@ pub fn check(
     origin: &Origin,
     head: &Parts,
 ) -> Result<Entry, Refusal> {
+    if siblings::is_preflight(head)
+        && needs_credentials(route, head)
+        && siblings::has_caused(table, route.env, origin, &head.headers)
+    {
+        return Ok(Entry::Answered(siblings::permit(&head.headers)));
+    }
     basic_auth::check(client, route, &head.headers)?;
 
     let bearer = login::bearer_token(&table.visitors, &head.headers);
     let mut pass = None;
     if route.rules.login {
-        let login = Login { shared: &client.shared, visitors: &table.visitors, origin, head };
+        let login = Login { shared: &client.shared, table, origin, head };
         match login.check(route, bearer) {
             Ok(login::Outcome::Admitted(admitted)) => pass = Some(Box::new(admitted)),
             Ok(login::Outcome::Redirected(response)) => {
@@ -66,7 +73,11 @@ pub fn check(
         let Some(key) = maintenance::team_key(route, plan, origin, &head.headers) else {
             // These are counted apart, because the 503s of a route would open an incident.
             route.counters.maintenance_pages.fetch_add(1, Relaxed);
-            return Ok(Entry::Answered(maintenance::page(&plan.notice, Form::of(head))));
+            let mut page = maintenance::page(&plan.notice, Form::of(head));
+            if siblings::has_caused(table, route.env, origin, &head.headers) {
+                siblings::let_page_read(&head.headers, page.headers_mut());
+            }
+            return Ok(Entry::Answered(page));
         };
         pass.get_or_insert_default().team_key = Some(key);
     }
@@ -78,6 +89,13 @@ pub fn check(
         pass.get_or_insert_default().is_beside_login = true;
     }
     Ok(Entry::Admitted(pass))
+}
+
+/// Whether a request without credentials would end at the edge.
+fn needs_credentials(route: &Route, head: &Parts) -> bool {
+    route.rules.basic_auth.is_some()
+        || route.maintenance.is_some()
+        || (route.rules.login && login::public_path(route, head.uri.path()).is_none())
 }
 
 /// Answers the paths that the edge has on every host, whatever the paths of its routes are. `None` for any other path.
@@ -97,8 +115,9 @@ pub fn own_path(
         return Some(https_redirect::to_https(&client.shared, origin, host, head));
     }
 
-    let login = Login { shared: &client.shared, visitors: &table.visitors, origin, head };
+    let login = Login { shared: &client.shared, table, origin, head };
     let mut result = match path {
+        LOGIN_PATH if login_round::is_step(head) => login_round::step(login, routes),
         LOGIN_PATH => login.finish(routes),
         LOGOUT_PATH => Ok(login.log_out(routes)),
         _ => maintenance::open_link(routes, origin, head),

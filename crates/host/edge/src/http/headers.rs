@@ -24,6 +24,8 @@ pub const USER_HEADERS: [HeaderName; 2] =
     [HeaderName::from_static("holdfast-user"), HeaderName::from_static("x-forwarded-user")];
 /// The header with the id of that visitor. Unlike a name, an id is never given to another user.
 pub const USER_ID: HeaderName = HeaderName::from_static("holdfast-user-id");
+/// The header that tells search engines what to do with a page.
+pub const ROBOTS_TAG: HeaderName = HeaderName::from_static("x-robots-tag");
 /// The header in which a script sends a token for visiting.
 pub const TOKEN: HeaderName = HeaderName::from_static("holdfast-token");
 
@@ -93,8 +95,12 @@ impl Origin {
 
     /// The scheme, host and port, as a browser writes them in `Origin`.
     pub fn url(&self) -> String {
+        self.url_at(self.authority.host())
+    }
+
+    /// The same for another host of this edge.
+    pub fn url_at(&self, host: &str) -> String {
         let (scheme, usual_port) = if self.is_secure() { ("https", 443) } else { ("http", 80) };
-        let host = self.authority.host();
         match self.port {
             Some(port) if port != usual_port => format!("{scheme}://{host}:{port}"),
             _ => format!("{scheme}://{host}"),

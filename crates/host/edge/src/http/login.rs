@@ -2,43 +2,46 @@
 //!
 //! Invariants:
 //! - A session counts only for the environment and the host name in its ticket.
-//! - A cookie counts only in requests from the site itself, and in navigations. Browsers also send it with the requests of
-//!   sibling names, and those may be the apps of other tenants.
-//! - Only navigations are redirected, and only to the console or to the site itself.
+//! - A cookie counts only in requests from the pages of its environment, and in navigations. Browsers also send it with the
+//!   requests of other names below the same domain, and those may be the apps of other tenants.
+//! - Only navigations are redirected, and only to the console or to a host of the same environment.
 
 use super::{
     body::Download,
-    edge_cookies::Cookie,
+    edge_cookies::{self, Cookie},
     error_pages::{self, Refusal},
     fetch_metadata,
     headers::{Origin, TOKEN},
     https_redirect::{https_port, see_other},
+    login_round,
     pass::{Pass, Visit},
     request_validation::{normalized, query_parameter},
+    siblings,
 };
 use crate::{
-    routing_table::{Paths, Route},
+    routing_table::{Paths, Route, Table},
     sessions::{self, Verified},
     state::EdgeState,
     visitors::Visitors,
 };
-use holdfast_os::{Clock as _, OsRandom, Random as _, SystemClock};
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use holdfast_os::{Clock as _, OsRandom, Random as _, SystemClock, visit_tickets};
 use holdfast_types::{
     DurationMs, EnvId, PathPrefix, Timestamp, hex,
     visit::{CONSOLE_PATH, LoginEvents, TICKET_TTL, VisitorId},
 };
 use hyper::{
-    HeaderMap, Response, StatusCode,
+    HeaderMap, Response, StatusCode, Uri,
     header::{AUTHORIZATION, SET_COOKIE},
     http::request::Parts,
 };
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 /// How long a browser keeps its nonce. A login page that was opened in the evening still works in the morning.
 const NONCE_TTL: DurationMs = DurationMs::from_secs(86_400);
-/// The bytes of the path and query that a visitor returns to. They are encoded twice on the way.
-const RETURN_PATH_BYTES_MAX: usize = 2048;
+/// The bytes of the path and query that a visitor returns to. A round through other hosts encodes them twice, and an
+/// edge must still take that request.
+const RETURN_PATH_BYTES_MAX: usize = 16 << 10;
 
 /// What becomes of a request to a route with a login.
 pub enum Outcome {
@@ -51,7 +54,7 @@ pub enum Outcome {
 #[derive(Clone, Copy)]
 pub struct Login<'a> {
     pub shared: &'a EdgeState,
-    pub visitors: &'a Visitors,
+    pub table: &'a Table,
     pub origin: &'a Origin,
     pub head: &'a Parts,
 }
@@ -71,7 +74,9 @@ impl Login<'_> {
             return Ok(Outcome::Admitted(Pass { public_path: Some(prefix), ..Pass::default() }));
         }
         if refusal == Refusal::LoginRequired && fetch_metadata::is_navigation(self.head) {
-            return self.redirect_to_console(route).map(Outcome::Redirected);
+            let target = self.head.uri.path_and_query().map_or("/", |target| target.as_str());
+            let return_path = if target.len() <= RETURN_PATH_BYTES_MAX { target } else { route.prefix() };
+            return self.redirect_to_console(route, return_path).map(Outcome::Redirected);
         }
         Err(refusal)
     }
@@ -81,28 +86,39 @@ impl Login<'_> {
         let headers = &self.head.headers;
         let now = SystemClock.now();
         if let Some(secret) = headers.get(TOKEN) {
-            let token = self.visitors.token(secret.as_bytes()).ok_or(Refusal::InvalidToken)?;
+            let token = self.table.visitors.token(secret.as_bytes()).ok_or(Refusal::InvalidToken)?;
             return self.visit_with_token(token, env, now);
         }
         if let Some(token) = bearer {
             return self.visit_with_token(token, env, now);
         }
 
-        let mut cookies = Cookie::Session(env).values(self.origin, headers);
-        let visit = cookies.find_map(|cookie| self.visit_with_cookie(cookie, env, now));
-        let visit = visit.ok_or(Refusal::LoginRequired)?;
-
+        let mut visit = self.visit_with_session(env, now).ok_or(Refusal::LoginRequired)?;
         let is_cross_origin = fetch_metadata::is_cross_origin(headers, || self.origin.url());
         if is_cross_origin && !fetch_metadata::is_navigation(self.head) {
-            return Err(Refusal::CrossOrigin);
+            if !siblings::has_caused(self.table, env, self.origin, headers) {
+                return Err(Refusal::CrossOrigin);
+            }
+            visit.is_from_sibling = true;
         }
         Ok(visit)
     }
 
+    /// Whether the browser has logged in to an environment at this host.
+    pub fn has_session(self, env: EnvId) -> bool {
+        self.visit_with_session(env, SystemClock.now()).is_some()
+    }
+
+    fn visit_with_session(self, env: EnvId, now: Timestamp) -> Option<Visit> {
+        let mut cookies = Cookie::Session(env).values(self.origin, &self.head.headers);
+        cookies.find_map(|cookie| self.visit_with_cookie(cookie, env, now))
+    }
+
     fn visit_with_token(self, token: VisitorId, env: EnvId, now: Timestamp) -> Result<Visit, Refusal> {
         let login = LoginEvents::OF_TOKEN;
-        let visitor = self.visitors.admitted(token, login, env, now).ok_or(Refusal::InvalidToken)?;
-        Ok(Visit { visitor: Arc::clone(visitor), login, expires: visitor.planned.expires, renewal: None })
+        let visitor = self.table.visitors.admitted(token, login, env, now).ok_or(Refusal::InvalidToken)?;
+        let expires = visitor.planned.expires;
+        Ok(Visit { visitor: Arc::clone(visitor), login, expires, is_from_sibling: false, renewal: None })
     }
 
     fn visit_with_cookie(self, cookie: &[u8], env: EnvId, now: Timestamp) -> Option<Visit> {
@@ -111,62 +127,70 @@ impl Login<'_> {
         if session.env != env {
             return None;
         }
-        let visitor = self.visitors.admitted(session.visitor, session.login, env, now)?;
+        let visitor = self.table.visitors.admitted(session.visitor, session.login, env, now)?;
 
         let renewed = self.shared.sessions.renewed_cookie(&verified, now);
         Some(Visit {
             visitor: Arc::clone(visitor),
             login: session.login,
             expires: Some(session.expires.min(visitor.planned.expires.unwrap_or(session.expires))),
+            is_from_sibling: false,
             renewal: renewed.and_then(|value| Cookie::Session(env).set(self.origin, &value, TICKET_TTL)),
         })
     }
 
     /// The session of a cookie, if it is for this host name and has not expired.
     fn verify(self, cookie: &[u8], now: Timestamp) -> Option<Arc<Verified>> {
-        let verified = self.shared.sessions.verify(self.visitors.public_key.as_ref()?, cookie)?;
+        let verified = self.shared.sessions.verify(self.table.visitors.public_key.as_ref()?, cookie)?;
         let session = &verified.session;
         let is_valid = Some(&session.host) == self.origin.host.as_ref() && now < session.expires;
         if is_valid { Some(verified) } else { None }
     }
 
-    fn redirect_to_console(self, route: &Route) -> Result<Response<Download>, Refusal> {
-        let Some(console) = &self.visitors.console else { return Err(Refusal::NoLogin) };
-        if self.visitors.public_key.is_none() {
+    /// Sends the browser to the console, from which it comes back to `return_path`.
+    pub fn redirect_to_console(
+        self,
+        route: &Route,
+        return_path: &str,
+    ) -> Result<Response<Download>, Refusal> {
+        let Some(console) = &self.table.visitors.console else { return Err(Refusal::NoLogin) };
+        if self.table.visitors.public_key.is_none() {
             return Err(Refusal::NoLogin);
         }
         let host = self.origin.host.as_ref().ok_or(Refusal::NoRoute)?;
 
-        // The nonce stays the same, so that several tabs can log in at once.
-        let nonce = self.nonce().unwrap_or_else(|| format!("{:032x}", OsRandom.u128()));
-        let target = self.head.uri.path_and_query().map_or("/", |target| target.as_str());
-        let return_path = if target.len() <= RETURN_PATH_BYTES_MAX { target } else { route.prefix() };
+        let nonce = self.nonces().next().unwrap_or_else(|| format!("{:032x}", OsRandom.u128()));
+        let nonce_hash = sessions::nonce_hash(&nonce);
 
-        let mut location = format!(
-            "https://{console}{}{CONSOLE_PATH}?route={}&host={host}&state={}&to={}",
+        // The console may have to cut `to` off, so that comes last.
+        let location = format!(
+            "https://{console}{}{CONSOLE_PATH}?route={}&host={host}&state={nonce_hash}{}&to={}",
             https_port(self.shared, self.origin),
             route.id,
-            sessions::nonce_hash(&nonce),
-            utf8_percent_encode(return_path, NON_ALPHANUMERIC),
+            self.origin.port.map(|port| format!("&port={port}")).unwrap_or_default(),
+            encode_path(return_path),
         );
-        if let Some(port) = self.origin.port {
-            location.push_str(&format!("&port={port}"));
-        }
 
         let mut response = if self.shared.meter.control_linked.load(Relaxed) == 0 {
             console_is_away(&location)
         } else {
             see_other(&location)?
         };
-        response
-            .headers_mut()
-            .extend(Cookie::Nonce.set(self.origin, &nonce, NONCE_TTL).map(|it| (SET_COOKIE, it)));
+        let stored = Cookie::Nonce(&nonce_hash).set(self.origin, &nonce, NONCE_TTL);
+        response.headers_mut().extend(stored.map(|value| (SET_COOKIE, value)));
         Ok(response)
     }
 
-    fn nonce(self) -> Option<String> {
-        let mut values = Cookie::Nonce.values(self.origin, &self.head.headers);
-        values.find_map(|value| hex::decode::<16>(str::from_utf8(value).ok()?)).map(hex::encode)
+    /// The browser has several if several tabs have begun to log in at the same moment.
+    fn nonces(self) -> impl Iterator<Item = String> {
+        let values = edge_cookies::nonces(self.origin, &self.head.headers);
+        values.filter_map(|value| hex::decode::<16>(str::from_utf8(value).ok()?)).map(hex::encode)
+    }
+
+    /// The nonce of this browser to which a ticket is bound.
+    fn nonce_of(self, ticket: &str) -> Option<String> {
+        let session = visit_tickets::verify(self.table.visitors.public_key.as_ref()?, ticket)?;
+        self.nonces().find(|nonce| sessions::nonce_hash(nonce) == session.nonce_hash)
     }
 
     /// Takes the ticket that a browser brings from the console, and sends it on to the page that it had asked for.
@@ -174,12 +198,12 @@ impl Login<'_> {
     /// A failure is a page with a link. A redirect could go round in circles.
     pub fn finish(self, routes: &Paths) -> Result<Response<Download>, Refusal> {
         let uri = &self.head.uri;
-        let return_path = query_parameter(uri, "to").filter(|path| path.starts_with('/'));
-        let return_url = format!("{}{}", self.origin.url(), return_path.as_deref().unwrap_or("/"));
+        let return_path = return_path(uri);
+        let return_url = format!("{}{return_path}", self.origin.url());
 
         let now = SystemClock.now();
         let ticket = query_parameter(uri, "ticket").unwrap_or_default();
-        let cookie = sessions::cookie_value(&ticket, &self.nonce().unwrap_or_default());
+        let cookie = sessions::cookie_value(&ticket, &self.nonce_of(&ticket).unwrap_or_default());
         let Some(verified) = self.verify(cookie.as_bytes(), now) else {
             let text =
                 "This login began in another browser or too long ago, or your browser keeps no cookies.";
@@ -188,11 +212,14 @@ impl Login<'_> {
 
         let session = &verified.session;
         let has_route = routes.iter().any(|route| route.env == session.env && route.rules.login);
-        if !has_route || self.visitors.admitted(session.visitor, session.login, session.env, now).is_none() {
+        if !has_route
+            || self.table.visitors.admitted(session.visitor, session.login, session.env, now).is_none()
+        {
             return Ok(try_again("This site does not know of your role yet, or no longer.", &return_url));
         }
 
-        let mut response = see_other(&return_url)?;
+        let round = login_round::begin(self, session.env, &return_path);
+        let mut response = round.map_or_else(|| see_other(&return_url), Ok)?;
         let stored = Cookie::Session(session.env).set(self.origin, &cookie, session.expires.since(now));
         response.headers_mut().extend(stored.map(|value| (SET_COOKIE, value)));
         Ok(response)
@@ -203,6 +230,7 @@ impl Login<'_> {
         let text =
             "This browser has left this site. If it is still logged in to the console, log out there too.";
         let console_url = self
+            .table
             .visitors
             .console
             .as_ref()
@@ -210,7 +238,8 @@ impl Login<'_> {
         let link = console_url.as_deref().map(|url| ("Open the console", url));
         let mut response = error_pages::html("You are logged out", text, link);
 
-        let mut cookies = vec![Cookie::Nonce];
+        let nonce_hashes: Vec<String> = self.nonces().map(|nonce| sessions::nonce_hash(&nonce)).collect();
+        let mut cookies: Vec<Cookie<'_>> = nonce_hashes.iter().map(|hash| Cookie::Nonce(hash)).collect();
         for route in routes.iter() {
             cookies.extend([Cookie::Session(route.env), Cookie::Team(route.env)]);
         }
@@ -223,6 +252,18 @@ impl Login<'_> {
         }
         response
     }
+}
+
+/// A path with its query as the parameter `to`. Unlike percent-encoding, this does not grow each time a URL is nested.
+pub fn encode_path(path: &str) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(path)
+}
+
+/// The path in the parameter `to`, or the root.
+pub fn return_path(uri: &Uri) -> String {
+    let bytes = query_parameter(uri, "to").and_then(|to| BASE64_URL_SAFE_NO_PAD.decode(to).ok());
+    let path = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+    path.filter(|path| path.starts_with('/')).unwrap_or_else(|| "/".to_owned())
 }
 
 /// The browser would show a bare error of its own. Another edge may still reach the console, so the page has the link.
@@ -246,7 +287,7 @@ pub fn bearer_token(visitors: &Visitors, headers: &HeaderMap) -> Option<VisitorI
 }
 
 /// The public path that a request is for, both as it was sent and as a lenient app would read it.
-fn public_path(route: &Route, path: &str) -> Option<PathPrefix> {
+pub fn public_path(route: &Route, path: &str) -> Option<PathPrefix> {
     let prefix = route.rules.public_paths.iter().find(|prefix| prefix.matches(path))?;
 
     // An app that decodes twice, or drops control characters, could find a `..` in such a path.

@@ -40,6 +40,8 @@ pub struct Visit {
     pub login: LoginEvents,
     /// When its session or its token expires.
     pub expires: Option<Timestamp>,
+    /// Whether a page at another host name of the environment has caused the request.
+    pub is_from_sibling: bool,
     /// The `Set-Cookie` header with a renewed session.
     pub renewal: Option<HeaderValue>,
 }
@@ -75,6 +77,9 @@ impl Pass {
 
         // Sibling names share the browser's cache, and can fill it by a navigation.
         headers.append(VARY, HeaderValue::from_static("Sec-Fetch-Site, Sec-Fetch-Mode"));
+        if visit.is_from_sibling {
+            headers.append(VARY, HeaderValue::from_static("Origin, Referer"));
+        }
         // A site's service worker hides from the edge that a page is in a frame.
         headers.append(CONTENT_SECURITY_POLICY, HeaderValue::from_static("frame-ancestors 'self'"));
         if let Some(renewal) = &visit.renewal {

@@ -18,7 +18,7 @@ use super::{
     exchange::{Exchange, log_refusal},
     front_door::{self, Entry},
     headers::{self, Origin, REQUEST_ID},
-    https_redirect, request_validation, route_rules,
+    https_redirect, request_validation, route_rules, siblings,
     sleep_answers::Recorder,
     websocket_upgrade::Tunnel,
 };
@@ -220,7 +220,14 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
         Ok(Entry::Answered(response)) => return Ok(Admitted::Answered(response)),
         Err(refusal) => {
             log_refusal(client, id, route, head, &origin, refusal);
-            return Err(refusal);
+            if !siblings::has_caused(&table, route.env, &origin, &head.headers) {
+                return Err(refusal);
+            }
+
+            client.shared.meter.count_refused(refusal.status().as_u16());
+            let mut response = error_pages::refusal(refusal, id, Form::of(head));
+            siblings::let_page_read(&head.headers, response.headers_mut());
+            return Ok(Admitted::Answered(response));
         }
     };
     if route.is_stopped && route.backends.is_empty() {
@@ -413,9 +420,10 @@ fn stream_response(
     connection: Borrowed,
     exchange: Box<Exchange>,
 ) -> Response<Download> {
-    let compression = exchange.compression.map(|offer| (offer, Arc::clone(&exchange.request.client)));
+    let offer = exchange.compression;
+    let client = Arc::clone(&exchange.request.client);
     let mut response = response.map(|body| Download::stream(body, connection, exchange));
-    if let Some((offer, client)) = compression {
+    if let Some(offer) = offer {
         offer.apply(&client.shared.compression, &mut response);
     }
     response
@@ -431,6 +439,9 @@ fn adapt_response(exchange: &mut Exchange, connection: &Borrowed, response: &mut
     }
     if let Some(pass) = &exchange.pass {
         pass.response(response.headers_mut());
+    }
+    if exchange.is_unlisted {
+        response.headers_mut().insert(headers::ROBOTS_TAG, HeaderValue::from_static("noindex, nofollow"));
     }
     exchange.note_stream(response);
 }

@@ -377,6 +377,9 @@ fn start_app(app: &'static App, command: &Command) -> io::Result<(Running, [File
         rustix::system::sethostname(app.hostname.as_bytes())?;
         mounts::enter(&app.mounts)?;
         context("its working directory", mounts::make_dirs(&app.process.cwd))?;
+        if app.is_root_read_only {
+            context("its root", mounts::protect_root())?;
+        }
         Ok((command::start(app, command, group)?, tables))
     })
 }

@@ -54,6 +54,11 @@ pub(super) fn enter(mounts: &[Mount]) -> io::Result<()> {
     make_devices()
 }
 
+/// Makes the app's root read-only in its mount namespace. The mounts in it stay as they are.
+pub(super) fn protect_root() -> io::Result<()> {
+    Ok(mount_remount("/", MountFlags::BIND | MountFlags::RDONLY, c"")?)
+}
+
 /// Opens what a mount binds; `None` if it is a new file system.
 fn open_source(mount: &Mount) -> io::Result<Option<BindSource>> {
     let path: &Path = match mount.r#type.as_str() {

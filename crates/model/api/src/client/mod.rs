@@ -23,7 +23,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
-use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, find_cause, limits, with_dates};
+use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, find_cause, limits, tls_in_words};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use rustls::CertificateError;
 use serde::{Serialize, de::DeserializeOwned};
@@ -483,7 +483,7 @@ impl Wire {
     fn classify_error(&self, error: &reqwest::Error) -> ClientError {
         let server = self.current().server;
         let mut why = innermost(error);
-        if let Some(more) = about_tls(&why, self.pin) {
+        if let Some(more) = about_tls(error, self.pin) {
             why.push_str(more);
         }
         if error.is_connect() || error.is_builder() {
@@ -560,14 +560,16 @@ fn obstacle(error: &reqwest::Error) -> ConnectObstacle {
 }
 
 /// Explains errors of the TLS library.
-fn about_tls(why: &str, pin: Option<Fingerprint>) -> Option<&'static str> {
-    if pin.is_none() && why.contains("UnknownIssuer") {
-        return Some(
-            ": it is not signed by a trusted CA; pass the fingerprint that the server prints: URL#sha256=…",
-        );
+fn about_tls(error: &reqwest::Error, pin: Option<Fingerprint>) -> Option<&'static str> {
+    match find_cause(error)? {
+        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) if pin.is_none() => {
+            Some("; pass the fingerprint that the server prints: URL#sha256=…")
+        }
+        rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType) => {
+            Some("; use http:// for a server that listens only on loopback")
+        }
+        _ => None,
     }
-    why.contains("InvalidContentType")
-        .then_some(": it does not use TLS; use http:// for a server that listens only on loopback")
 }
 
 /// The innermost cause: "connection refused" instead of "error sending request".
@@ -579,6 +581,6 @@ fn innermost(error: &(dyn Error + 'static)) -> String {
     match find_cause(deepest) {
         // The library would add a prefix to the error of the certificate verifier.
         Some(rustls::Error::Other(own)) => own.0.to_string(),
-        _ => with_dates(&deepest.to_string()),
+        _ => tls_in_words(&deepest.to_string()),
     }
 }

@@ -519,8 +519,8 @@ operations! {
     HEALTH_LIVE: One<Live> = get("/health/live", Open) => Nothing;
     /// Check readiness
     HEALTH_READY: One<Ready> = get("/health/ready", Open) => Nothing;
-    /// Get Prometheus metrics
-    METRICS: Text = text("/metrics", Open, "text/plain") => Nothing;
+    /// Get Prometheus metrics; a client on loopback needs no token
+    METRICS: Text = text("/metrics", May(ReadServer), "text/plain").by_local() => Nothing;
     /// Get this OpenAPI document
     OPENAPI: Text = text("/v1/openapi.json", Open, "application/json") => Nothing;
     /// Get the server version
@@ -561,7 +561,9 @@ operations! {
     MEMBER_SET: Write<PersonChange> = write("/v1/members/{name}", Govern).reauthenticated().filtered() => Nothing;
     /// Grant or revoke roles of a user
     MEMBER_GRANT: Write<crate::GrantRequest> = write("/v1/members/{name}/roles", Govern).reauthenticated().filtered() => Nothing;
-    /// Remove a user
+    /// Remove a user, and hand over tokens that this user has made
+    MEMBER_REMOVAL: Write<crate::PersonRemoval> = write("/v1/members/{name}/removal", Govern).filtered() => Nothing;
+    /// Remove a user, with the tokens that this user has made
     MEMBER_REMOVE: Order = order("/v1/members/{name}", Govern).method("DELETE").filtered() => Nothing;
     /// Link a user to an OpenID identity
     MEMBER_LINK: Write<PersonIdentity> = write("/v1/members/{name}/identity", Govern).reauthenticated().filtered() => Nothing;

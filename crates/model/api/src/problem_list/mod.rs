@@ -152,6 +152,11 @@ pub enum Fault {
         /// What is known of its standby.
         durability: Durability,
     },
+    /// A server does not verify the certificate of the database.
+    DatabaseUnverified {
+        /// The database's URL, without its password.
+        url: String,
+    },
     /// The backups of the log are not well.
     LogBackup {
         /// What is wrong with them.
@@ -507,7 +512,7 @@ impl Fault {
             Self::NoQuorum | Self::NoWriter { .. } | Self::Member { .. } | Self::NodesApart { .. } => {
                 Check::Members
             }
-            Self::DatabaseUnprotected { .. } => Check::Database,
+            Self::DatabaseUnprotected { .. } | Self::DatabaseUnverified { .. } => Check::Database,
             Self::LogBackup { .. } => Check::Backups,
             Self::Unrecoverable { .. } => Check::Recovery,
             Self::BackupStore { .. } => Check::Volumes,

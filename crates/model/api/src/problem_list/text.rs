@@ -73,6 +73,15 @@ impl Fault {
                 FaultText::new("apart", "Hosts", format!("{count} nodes hold plans of another log"))
                     .with_next("holdfast cluster adopt --reason \"…\" --explain")
             }
+            Self::DatabaseUnverified { url } => {
+                let next = format!(
+                    "on each server, give --log '{url}?sslmode=verify-full' to holdfast up or holdfast cluster init; add \
+                     &sslrootcert=FILE if the machine does not trust the authority"
+                );
+                FaultText::new("not verified", "Database", "its certificate is not verified")
+                    .named(url)
+                    .with_next(next)
+            }
             Self::DatabaseUnprotected { url, durability } => {
                 let next = "set synchronous_standby_names, or declare why not: holdfast cluster init \
                             --log-standby provider (or none)";

@@ -32,6 +32,7 @@ fn input<'a>(folder: &'a dyn Folder) -> Input<'a> {
         publish: BTreeSet::new(),
         deployed: Deployed::default(),
         named_paths: Vec::new(),
+        purpose: Default::default(),
         settings: Settings::default(),
     }
 }

@@ -15,7 +15,10 @@ use crate::{
     yaml::{At, ENTRIES_MAX},
 };
 use holdfast_dockerfile::{UrlForm, is_for_browsers, resolve};
-use holdfast_types::SecretKey;
+use holdfast_types::{
+    SecretKey,
+    env_file::{Quoting, Statement, statements},
+};
 use std::collections::BTreeSet;
 
 /// The names of the file, in their order.
@@ -275,12 +278,12 @@ fn files_of(translator: &mut Translator<'_>, app: &App, index: usize) -> Vec<Str
 fn examples<'a>(text: &'a str, path: &str) -> Vec<Example<'a>> {
     let start = At::new(path, "");
     let mut examples = Vec::new();
-    for (line, number) in text.lines().zip(1..) {
-        let Some((name, value)) = line.trim().trim_start_matches("export ").split_once('=') else { continue };
-        let name = name.trim();
-        if name.parse::<SecretKey>().is_ok() && examples.len() < ENTRIES_MAX {
-            let value = value.split(" #").next().unwrap_or_default().trim().trim_matches(['"', '\'']);
-            examples.push(Example { name, value, at: start.on(number) });
+    for Statement { line, name, value } in statements(text, Quoting::Compose).flatten() {
+        if let Some(value) = value
+            && name.parse::<SecretKey>().is_ok()
+            && examples.len() < ENTRIES_MAX
+        {
+            examples.push(Example { name, value: value.written, at: start.on(line) });
         }
     }
     examples

@@ -32,6 +32,7 @@ fn run(project: Project<'_>, adjust: impl FnOnce(&mut Input<'_>)) -> Result<Tran
         port: None,
         deployed: Deployed::default(),
         named_paths: Vec::new(),
+        purpose: Default::default(),
         settings: Default::default(),
     };
     adjust(&mut input);

@@ -18,6 +18,7 @@ fn manifest(dockerfile: &str, port: Option<u16>, web_port: Option<WebPort>) -> S
         port,
         deployed: Deployed { web_port, ..Deployed::default() },
         named_paths: Vec::new(),
+        purpose: Default::default(),
         settings: Settings::default(),
     };
     translate(&input).expect("it is translated").text

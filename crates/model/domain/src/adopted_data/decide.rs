@@ -69,8 +69,10 @@ pub fn describe_adoptions(events: &[Event]) -> Vec<String> {
     for event in events {
         let Event::Data(DataEvent { change, .. }) = event else { continue };
         match change {
-            DataChange::Adopted(adopted) => clauses
-                .push(format!("volume {} keeps {} of {}", adopted.volume.name, adopted.data, adopted.process)),
+            DataChange::Adopted(adopted) => clauses.push(format!(
+                "volume {} keeps {} of {}",
+                adopted.volume.name, adopted.data, adopted.process
+            )),
             DataChange::ProcessRenamed { from, to } => clauses.push(format!("{to} gets the data of {from}")),
             _ => {}
         }
@@ -92,7 +94,8 @@ fn complete_apply(
     after = applied(&after, &events, context);
 
     if let Some(old) = state.envs.get(&env).and_then(|env| state.release_of(env.serving)) {
-        let renamed = renames::follow(&after, env, &old.manifest, &target(&after, env)?.manifest, context.now);
+        let renamed =
+            renames::follow(&after, env, &old.manifest, &target(&after, env)?.manifest, context.now);
         let renamed = unless_preview(&after, env, renamed)?;
         after = applied(&after, &renamed, context);
         events.extend(renamed);

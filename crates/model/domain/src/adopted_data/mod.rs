@@ -84,7 +84,10 @@ pub enum DataChange {
     /// The process gets that volume again.
     Returned(Name),
     /// The adopted volumes of a process follow it to its new name.
-    ProcessRenamed { from: Name, to: Name },
+    ProcessRenamed {
+        from: Name,
+        to: Name,
+    },
 }
 
 impl DataEvent {

@@ -21,7 +21,8 @@ pub(super) fn follow(
 ) -> Result<Vec<Event>, DataRefusal> {
     let mut events = Vec::new();
     for (name, process) in only_in(old, new) {
-        let successors: Vec<_> = only_in(new, old).filter(|(_, other)| other.image == process.image).collect();
+        let successors: Vec<_> =
+            only_in(new, old).filter(|(_, other)| other.image == process.image).collect();
         let Some(&(new_name, successor)) = successors.first() else { continue };
         let still_needed = |data: &DataPath| data.without(successor.disposable.iter().map(String::as_str));
 
@@ -51,5 +52,7 @@ pub(super) fn follow(
 
 /// The processes that one manifest has and the other lacks, without databases.
 fn only_in<'a>(one: &'a Manifest, other: &Manifest) -> impl Iterator<Item = (&'a Name, &'a Process)> {
-    one.processes.iter().filter(|(name, process)| process.database.is_none() && !other.processes.contains_key(*name))
+    one.processes
+        .iter()
+        .filter(|(name, process)| process.database.is_none() && !other.processes.contains_key(*name))
 }

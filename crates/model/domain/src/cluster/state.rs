@@ -47,6 +47,7 @@ impl State {
                 if !self.routes.is_empty() {
                     self.edge_generation = self.generation_of(envelope.id);
                 }
+                self.confine_previews(envelope);
             }
             Event::PrefixesAssigned { ranges, ipv4 } => self.apply_prefixes(envelope, *ranges, ipv4),
             Event::Overlay(OverlayEvent::AddressesChanged { hosts }) => self.apply_addresses(envelope, hosts),

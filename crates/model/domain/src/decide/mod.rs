@@ -219,6 +219,7 @@ pub(crate) fn check_user_unchanged(person: &Person, context: &Context) -> Result
 pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Decision, Rejection> {
     let mut decision = dispatch(state, command, context)?;
     crate::volumes::databases::complete(state, &mut decision, context)?;
+    crate::ended_rights::end_roles_on_apps(state, &mut decision, context);
     if !raises_format(command) {
         state.require_features_of(&decision.events)?;
     }
@@ -237,6 +238,9 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
     crate::secrets::build_only::check(state, &decision.events, context)?;
     check_quotas(state, &decision.events, context)?;
     crate::allowances::check(state, &decision.events, context)?;
+
+    // Last, because no quota or role may keep a preview open.
+    crate::copies::close_previews(state, &mut decision, context);
     Ok(decision)
 }
 

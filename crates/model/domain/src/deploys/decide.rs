@@ -4,13 +4,16 @@
 //! new release changes or drops of existing routes happens at cutover, when its instances serve:
 //! until then the old ones answer as before.
 
-use super::{DeployCommand, DeployFailure, release_draft::Draft, requirements, split_data, stops};
+use super::{
+    DeployCommand, DeployFailure, Restrictions, release_draft::Draft, requirements, split_data, stops,
+};
 use crate::{
     decide::{Context, Decision, Rejection, applied, at_most, conflict, done, missing},
     environments::{Target, find_env, resolve_target},
     event::{Actor, DeployKind, Event},
     microvms,
     placement::spare_host::{self, Demand},
+    previews::PreviewRefusal,
     quotas::shares::Tenant,
     requests::Done,
     routes::{
@@ -45,7 +48,9 @@ pub(crate) fn decide(
         DeployCommand::RestartProcess { env, process, ports } => {
             restart_process(state, *env, process, ports, context)
         }
-        DeployCommand::Rollback { env, release, ports } => rollback(state, *env, *release, ports, context),
+        DeployCommand::Rollback { env, release, restrictions, ports } => {
+            rollback(state, (*env, *release), *restrictions, ports, context)
+        }
         DeployCommand::StartRolling { deploy } => start_rolling(state, *deploy),
         DeployCommand::CutOver { deploy } => cut_over(state, *deploy),
         DeployCommand::Succeed { deploy } => succeed(state, *deploy),
@@ -99,7 +104,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
 
     if let Some(existing) = existing {
         // Applying the current release again starts no deploy.
-        if is_deployed(state, existing, release) && state.routes_closed_by_failure(env).is_empty() {
+        if is_deployed(state, existing, release) && state.routes_kept_closed(env).is_empty() {
             done.deploy = existing.target();
             done.summary = if events.is_empty() {
                 format!("release {number} is already deployed{scale_note}")
@@ -358,8 +363,8 @@ fn restart_process(
 /// failed; else the one that served before, and was not gone back from.
 fn rollback(
     state: &State,
-    id: EnvId,
-    to: Option<ReleaseId>,
+    (id, to): (EnvId, Option<ReleaseId>),
+    restrictions: Restrictions,
     ports: &Ports,
     context: &Context,
 ) -> Result<Decision, Rejection> {
@@ -374,10 +379,19 @@ fn rollback(
 
     let serving = env.serving.and_then(|deploy| state.deploys.get(&deploy)).map(|deploy| deploy.release);
     let rolling = env.rolling.and_then(|deploy| state.deploys.get(&deploy));
-    let is_as_declared = !env.is_unsettled() && state.routes_closed_by_failure(id).is_empty();
+    let manifest =
+        &state.releases.get(&release).ok_or_else(|| missing(format!("release {release}")))?.manifest;
+    let reopens =
+        restrictions == Restrictions::Remove && state.with_kept_restrictions(id, manifest) != **manifest;
+    if reopens && state.is_preview(id) {
+        return Err(PreviewRefusal::Reopened.into());
+    }
+
     let no_change_summary = match rolling {
-        Some(rolling) if rolling.release == release => Some("already being deployed"),
-        None if serving == Some(release) && is_as_declared => Some("already serving"),
+        Some(rolling) if rolling.release == release && (rolling.reopens || !reopens) => {
+            Some("already being deployed")
+        }
+        None if serving == Some(release) && !env.is_unsettled() && !reopens => Some("already serving"),
         _ => None,
     };
     if let Some(summary) = no_change_summary {
@@ -387,7 +401,12 @@ fn rollback(
         return Ok(decision);
     }
 
-    redeploy(state, Redeploy { id, env, release, kind: DeployKind::Rollback, only: None }, ports, context)
+    let request = Redeploy { id, env, release, kind: DeployKind::Rollback, only: None };
+    let mut decision = redeploy(state, request, ports, context)?;
+    if reopens {
+        decision.events.extend(decision.done.deploy.map(|deploy| Event::DeployReopens { deploy }));
+    }
+    Ok(decision)
 }
 
 /// An existing release to deploy again.
@@ -424,7 +443,16 @@ fn redeploy(
     }
     microvms::check_deploy(state, org, &env.name, manifest)?;
 
-    let routes = RouteRequest { org, env: id, env_name: &env.name, manifest, ports, kind };
+    // Also a rollback that reopens routes keeps them closed while the newer release still answers.
+    let closed = (kind == DeployKind::Rollback).then(|| state.with_kept_restrictions(id, manifest));
+    let routes = RouteRequest {
+        org,
+        env: id,
+        env_name: &env.name,
+        manifest: closed.as_ref().unwrap_or(manifest),
+        ports,
+        kind,
+    };
     let mut events = new_routes(state, routes, context)?;
     Tenant { org, app: env.app, env: id }.check(state, manifest, &events, ports.range, context.actor)?;
     requirements::check_room(state, id, env, record.spec(), kind, only)?;
@@ -507,6 +535,9 @@ fn cut_over(state: &State, id: DeployId) -> Result<Decision, Rejection> {
     let is_restart = matches!(deploy.kind, DeployKind::Restart | DeployKind::Secrets);
     if is_restart && serving.is_some_and(|serving| serving.release == deploy.release) {
         events.extend(restarted_routes(state, deploy.env, &release.manifest));
+    } else if deploy.kind != DeployKind::Apply && !deploy.reopens {
+        let closed = state.with_kept_restrictions(deploy.env, &release.manifest);
+        events.extend(changed_routes(state, deploy.env, &closed));
     } else {
         events.extend(changed_routes(state, deploy.env, &release.manifest));
     }

@@ -112,7 +112,7 @@ pub enum DeployCommand {
     RestartProcess { env: EnvId, process: Name, ports: Ports },
     /// Goes back to the named release; without one to what serves, if something newer is under way or has
     /// failed, else to the release promoted before it.
-    Rollback { env: EnvId, release: Option<ReleaseId>, ports: Ports },
+    Rollback { env: EnvId, release: Option<ReleaseId>, restrictions: Restrictions, ports: Ports },
 
     // From the rollout planner.
     /// The first instances of the deploy are being placed.
@@ -125,4 +125,12 @@ pub enum DeployCommand {
     Fail { deploy: DeployId, failure: DeployFailure },
     /// Every edge has the newest form of the route.
     ActivateRoute { route: RouteId },
+}
+
+/// What a rollback does with the logins, passwords and allowed ranges that routes have got since its release.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Restrictions {
+    #[default]
+    Keep,
+    Remove,
 }

@@ -115,12 +115,16 @@ impl State {
 
         let old_allowed: BTreeSet<EnvLabel> = self.allows(env).into_iter().cloned().collect();
         let old_names = self.service_names(env);
+        let old_separated = self.separated_processes(env);
 
         self.update_deploy_records(envelope);
         self.touch_sleep_plans(envelope, env);
         if self.service_names(env) != old_names {
             self.assign_service_addresses(env);
             self.touch_service_plans(envelope, &self.callers(env));
+        }
+        if self.separated_processes(env) != old_separated {
+            self.touch_service_plans(envelope, &[env]);
         }
         self.record_volumes_of_deploy(envelope);
 
@@ -167,6 +171,7 @@ impl State {
                     release: *release,
                     kind: *kind,
                     only: only.clone(),
+                    reopens: false,
                     state: DeployState::Started,
                     started: envelope.at,
                     deadline: *deadline,
@@ -190,6 +195,12 @@ impl State {
                 }
 
                 self.begin_rolling(envelope, *env, *deploy);
+            }
+            Event::DeployReopens { deploy } => {
+                if let Some(record) = self.deploys.get_mut(deploy).map(Arc::make_mut) {
+                    record.reopens = true;
+                    record.sequence = envelope.sequence;
+                }
             }
             Event::DeployRolling { deploy } => {
                 self.step_deploy(envelope, *deploy, DeployState::Rolling);

@@ -10,7 +10,7 @@ use crate::{
 use holdfast_types::{
     Name, OrgId,
     image::{Pins, ResolvedImage},
-    manifest::{EnvLabel, HealthKind, Manifest, Route, RouteMode, RouteUrls, Scheme},
+    manifest::{EnvLabel, HealthKind, Manifest, Route, RouteMode, RouteUrls, Scheme, removed_keys_warning},
 };
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
@@ -58,14 +58,10 @@ impl State {
         let mut declared = self.with_ceilings(org, env, manifest);
         declared.fill_ports(images);
 
-        // Version 1.1 cannot read this key, which a file gets without asking. Its volumes keep their default sizes.
-        if !self.supports(Feature::V1_2) {
-            for volume in &mut declared.volumes {
-                volume.grows = false;
-            }
-        }
-
         let mut warnings = Vec::new();
+        if !self.supports(Feature::V1_2) {
+            warnings.extend(removed_keys_warning(&declared.remove_keys_of_1_2()));
+        }
         for route in &mut declared.routes {
             warnings.extend(fill_mode(manifest, route));
         }

@@ -302,6 +302,8 @@ fn is_same_process(old: &Process, new: &Process) -> bool {
         needs_only_started: new.needs_only_started.clone(),
         aliases: new.aliases.clone(),
         disposable: new.disposable.clone(),
+        hidden: new.hidden.clone(),
+        sandbox: manifest::Sandbox { networks: new.sandbox.networks.clone(), ..old.sandbox.clone() },
         image: new.image.clone(),
         pull: new.pull,
         database,

@@ -73,6 +73,8 @@ pub struct Deploy {
     pub kind: DeployKind,
     /// The process that a restart replaces, if it does not replace all.
     pub only: Option<Name>,
+    /// Whether it is a rollback that removes the restrictions which its release lacks.
+    pub reopens: bool,
     pub state: DeployState,
     /// The time at which the deploy was decided.
     pub started: Timestamp,

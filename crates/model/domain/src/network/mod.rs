@@ -2,6 +2,7 @@
 //!
 //! The reasons are in docs/internals/network.md.
 
+pub(crate) mod confinement;
 pub mod hosts;
 pub(crate) mod new_hosts;
 pub mod overlay;

@@ -170,7 +170,7 @@ pub(crate) fn changed_routes(state: &State, env: EnvId, manifest: &Manifest) -> 
     events
 }
 
-/// What a restart of the `serving` release changes of the routes. It keeps the restrictions that a failed deploy has left,
+/// What a restart of the `serving` release changes of the routes. It keeps the restrictions that it finds,
 /// because a restart has no plan that could warn of their end.
 pub(crate) fn restarted_routes(state: &State, env: EnvId, serving: &Manifest) -> Vec<Event> {
     let mut events = changed_routes(state, env, serving);
@@ -184,8 +184,8 @@ pub(crate) fn restarted_routes(state: &State, env: EnvId, serving: &Manifest) ->
 }
 
 impl State {
-    /// The restricted routes whose rules are those of a failed deploy, and not those of the serving release.
-    pub fn routes_closed_by_failure(&self, id: EnvId) -> Vec<&Route> {
+    /// The restricted routes whose rules a failed deploy or a rollback has left, and the serving release lacks.
+    pub fn routes_kept_closed(&self, id: EnvId) -> Vec<&Route> {
         let at_rest = self.envs.get(&id).filter(|env| env.rolling.is_none());
         let Some(serving) = at_rest.and_then(|env| self.release_of(env.serving)) else { return Vec::new() };
 

@@ -187,6 +187,7 @@ fn may_change_visitors(event: &Event) -> bool {
         Event::TokenCreated { .. }
         | Event::TokenRevoked { .. }
         | Event::RolesSet { .. }
+        | Event::Rights(_)
         | Event::UserAdded { .. }
         | Event::UserRoleChanged { .. }
         | Event::UserPasswordChanged { .. }

@@ -4,6 +4,7 @@ pub(crate) mod backends;
 pub mod coalescing;
 pub(crate) mod decide;
 pub mod generated;
+mod kept_restrictions;
 pub mod login;
 pub(crate) mod openings;
 pub mod owners;

@@ -35,10 +35,14 @@ pub(crate) fn decide(
             Ok(roll_out_change(state, *env, base + 1, &names, events, context))
         }
         SecretsCommand::ApplyDerived { env, apply } => apply_derived(state, *env, apply, context),
-        SecretsCommand::RollBackRelease { env, release, ports, values } => {
+        SecretsCommand::RollBackRelease { env, release, restrictions, ports, values } => {
             let undo = Undo::of(state, *env, *release, *values)?;
-            let rollback =
-                DeployCommand::Rollback { env: *env, release: Some(*release), ports: ports.clone() };
+            let rollback = DeployCommand::Rollback {
+                env: *env,
+                release: Some(*release),
+                restrictions: *restrictions,
+                ports: ports.clone(),
+            };
             roll_back_release(state, *env, undo, &rollback, context)
         }
         SecretsCommand::Prepare(preparation) => prepare(state, preparation, context),

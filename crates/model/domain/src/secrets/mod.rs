@@ -44,7 +44,13 @@ pub enum SecretsCommand {
         details: VersionDetails,
     },
     /// Rolls back to a release, and changes the values that [`Undo::of`] names in the same write.
-    RollBackRelease { env: EnvId, release: ReleaseId, ports: Ports, values: EarlierValues },
+    RollBackRelease {
+        env: EnvId,
+        release: ReleaseId,
+        restrictions: crate::Restrictions,
+        ports: Ports,
+        values: EarlierValues,
+    },
     /// Applies a changed copy of the current manifest, without the values that a failed apply has brought.
     ApplyDerived { env: EnvId, apply: Box<DeployCommand> },
     /// Sets secrets ahead of a deploy.

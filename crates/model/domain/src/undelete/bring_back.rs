@@ -2,6 +2,7 @@
 
 use super::{KeptEnv, KeptId, TakenRoutes, UndeleteEvent, UndeleteRefusal};
 use crate::{
+    copies::CopyKind,
     decide::{Context, Decision, Rejection, applied, done, missing},
     deploys::{decide::restart_release, requirements, stops::StopEvent},
     event::Event,
@@ -130,15 +131,20 @@ fn bring_back_env(
         git::decide::check_count(state, old_app.org, id)?;
     }
 
-    let mut notes = Vec::new();
-    // An environment that has lost volumes comes back stopped.
-    if let Some(note) = lost_volumes_note(state, kept, &old_app.name, name) {
-        events.push(Event::Stop(StopEvent::Stopped { env: id, processes: BTreeSet::new() }));
-        notes.push(note);
-    }
-
-    // Under a new name the environment is only a copy, so pause its scheduled tasks and its deploys from Git.
+    // Under a new name the environment is only a copy.
     let is_renamed = *name != env.name;
+    let manifest = kept.release.filter(|_| is_renamed).map(|release| &state.releases[&release].manifest);
+    let terms = manifest.map(|manifest| state.copy_terms(CopyKind::Undeleted, manifest)).transpose()?;
+    let is_paused = terms.is_some_and(|terms| terms.is_paused);
+
+    // An environment that has lost volumes comes back stopped too.
+    let mut notes = Vec::from_iter(lost_volumes_note(state, kept, &old_app.name, name));
+    if is_paused && notes.is_empty() {
+        notes.push(stopped_copy_note(&old_app.name, name));
+    }
+    if !notes.is_empty() {
+        events.push(Event::Stop(StopEvent::Stopped { env: id, processes: BTreeSet::new() }));
+    }
     if is_renamed {
         pause_copy(state, id, kept, &mut events, &mut notes);
     }
@@ -213,6 +219,13 @@ fn lost_volumes_note(state: &State, kept: &KeptEnv, app: &Name, env: &Name) -> O
         "it is stopped, because these volumes are no longer on their node: {lost}. Restore each with holdfast volumes \
          restore ID --app {app} --env {env}, and then run holdfast start --app {app} --env {env}"
     ))
+}
+
+fn stopped_copy_note(app: &Name, env: &Name) -> String {
+    format!(
+        "it is stopped, because it has the secrets of the original. Start only what you need, with: holdfast start PROCESS \
+         --app {app} --env {env}"
+    )
 }
 
 /// An environment that comes back under another name runs beside its successor, which has the same schedules and branch.

@@ -4,6 +4,7 @@ use super::UserCommand;
 use crate::{
     credential_origins::revoke_unsafe_credentials,
     decide::{Context, Decision, Rejection, at_most, check_user_unchanged, conflict, done},
+    ended_rights::{HandOver, end_tokens_of},
     event::{Actor, Event, Role, Roles},
     orgs_and_roles::{check_keeps_an_owner, check_role, find_user},
     state::{Holder, Identity, State},
@@ -20,7 +21,7 @@ pub(crate) fn decide(state: &State, command: &UserCommand, context: &Context) ->
     match command {
         UserCommand::Add { org, name, role, hash } => add(state, *org, name, *role, hash, context),
         UserCommand::Set { person, role, hash } => set(state, *person, *role, hash.as_deref(), context),
-        UserCommand::Remove { person } => remove(state, *person, context),
+        UserCommand::Remove { person, hand_over } => remove(state, *person, hand_over, context),
         UserCommand::Link { person, identity } => link(state, *person, identity, context),
         UserCommand::Unlink { person } => unlink(state, *person, context),
     }
@@ -95,11 +96,19 @@ fn set(
 }
 
 /// Removes a user; its tokens end with it.
-fn remove(state: &State, id: PersonId, context: &Context) -> Result<Decision, Rejection> {
+fn remove(
+    state: &State,
+    id: PersonId,
+    hand_over: &HandOver,
+    context: &Context,
+) -> Result<Decision, Rejection> {
     let person = find_user(state, id)?;
     check_user_unchanged(person, context)?;
     check_keeps_an_owner(state, Actor::Person(id), &Roles::new(), context.now)?;
-    Ok(done(vec![Event::UserRemoved { person: id }], format!("removed user {}", person.name)))
+
+    let tokens = end_tokens_of(state, id, hand_over, context)?;
+    let events = [vec![Event::UserRemoved { person: id }], tokens.events].concat();
+    Ok(done(events, format!("removed user {}{}", person.name, tokens.done.summary)))
 }
 
 /// Links a user to an identity at an OpenID provider, so that the user can log in there.

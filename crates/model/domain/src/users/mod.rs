@@ -4,7 +4,7 @@ pub(crate) mod decide;
 pub mod second_factor;
 pub(crate) mod state;
 
-use crate::{event::Role, state::Identity};
+use crate::{ended_rights::HandOver, event::Role, state::Identity};
 use holdfast_types::{Name, OrgId, PersonId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,8 +13,8 @@ pub enum UserCommand {
     Add { org: OrgId, name: Name, role: Role, hash: String },
     /// Gives a user another role, another password, or both.
     Set { person: PersonId, role: Option<Role>, hash: Option<String> },
-    /// Removes a user; its tokens end with it.
-    Remove { person: PersonId },
+    /// Removes a user. Its own tokens end with it, and so do those that it has made, unless they are handed over.
+    Remove { person: PersonId, hand_over: HandOver },
     /// The user may log in as this identity of a provider, and as no other.
     Link { person: PersonId, identity: Identity },
     /// The user can no longer log in through a provider.

@@ -153,7 +153,8 @@ fn loop_of_deploys_blocks_neither_failure_nor_rollback() {
     let failure = DeployFailure::Deadline { waiting: "web".into() };
     fixture.sim.ok(Command::Deploy(DeployCommand::Fail { deploy, failure }));
     let release = fixture.sim.state.envs[&env].releases.get(1).copied();
-    let rollback = DeployCommand::Rollback { env, release, ports: Ports::default() };
+    let rollback =
+        DeployCommand::Rollback { restrictions: Default::default(), env, release, ports: Ports::default() };
     let events = fixture.submit(Command::Deploy(rollback)).expect("it has its own allowance");
     assert!(events.iter().any(|event| matches!(event, Event::DeployStarted { .. })));
 }

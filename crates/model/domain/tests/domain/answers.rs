@@ -250,7 +250,12 @@ fn failure_by_answers_and_its_switch_wait_for_the_upgrade() {
 fn rollback_is_never_stopped() {
     let mut fixture = Fixture::new();
     fixture.deploy(shop("2"), WORKING, WORKING);
-    let rollback = DeployCommand::Rollback { env: fixture.env, release: None, ports: Ports::default() };
+    let rollback = DeployCommand::Rollback {
+        restrictions: Default::default(),
+        env: fixture.env,
+        release: None,
+        ports: Ports::default(),
+    };
     fixture.sim.ok(Command::Deploy(rollback));
     assert_eq!(fixture.run(BROKEN, WORKING), DeployState::Succeeded);
     assert_eq!(fixture.ready_releases(), [1, 1, 1]);

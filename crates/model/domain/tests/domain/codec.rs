@@ -576,7 +576,23 @@ fn of_data() -> Vec<Event> {
     ] {
         events.push(Event::Data(DataEvent { env: EnvId::from_u128(1), change }));
     }
+    events.extend(of_rights());
+    events.push(Event::DeployReopens { deploy: DeployId::from_u128(1) });
     events
+}
+
+fn of_rights() -> [Event; 3] {
+    use holdfast_domain::ended_rights::RightsEvent;
+    use holdfast_types::{OrgId, PersonId, TokenId};
+
+    let user = PersonId::from_u128(1);
+    let app = "shop".parse().expect("a name");
+    [
+        RightsEvent::MadeTokensRevoked { maker: user },
+        RightsEvent::TokenHandedOver { token: TokenId::from_u128(2), to: Some(user) },
+        RightsEvent::AppRolesEnded { org: OrgId::from_u128(3), app, except: Some(Actor::Person(user)) },
+    ]
+    .map(Event::Rights)
 }
 
 fn envelopes() -> Vec<Envelope> {

@@ -136,7 +136,7 @@ fn setter_needs_the_authority_both_then_and_now() {
     fixture.grant(admin, Role::Owner, ORG);
     assert_eq!(fixture.grant(user, Role::Viewer, ORG), ["roles.set", "user.unlinked"]);
     fixture.run(admin, link(user));
-    fixture.sim.ok(Command::User(UserCommand::Remove { person: admin }));
+    fixture.sim.ok(Command::User(UserCommand::Remove { person: admin, hand_over: Default::default() }));
     assert_eq!(fixture.grant(user, Role::Developer, ORG), ["roles.set", "user.unlinked"]);
 }
 

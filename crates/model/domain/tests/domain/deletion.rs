@@ -93,7 +93,12 @@ fn deleted_env_rejects_commands_and_leaves_others_intact() {
     for command in [
         scale(env, "web", 1),
         Command::Deploy(DeployCommand::Restart { env, ports: Default::default() }),
-        Command::Deploy(DeployCommand::Rollback { env, release: None, ports: Default::default() }),
+        Command::Deploy(DeployCommand::Rollback {
+            restrictions: Default::default(),
+            env,
+            release: None,
+            ports: Default::default(),
+        }),
         Command::App(AppCommand::DeleteEnvironment { env, shown: Content::default(), confirmed: None }),
     ] {
         let refused = sim.submit(command).expect_err("it is gone");

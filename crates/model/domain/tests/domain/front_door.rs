@@ -119,7 +119,7 @@ fn restart_keeps_the_login_of_a_failed_deploy_until_an_apply() {
     sim.run(60);
     assert_eq!(sim.state.deploys[&sim.latest_deploy(env)].state, DeployState::Succeeded);
     assert!(rules(&sim).login);
-    assert_eq!(sim.state.routes_closed_by_failure(env).len(), 1);
+    assert_eq!(sim.state.routes_kept_closed(env).len(), 1);
 
     sim.apply(open()).expect("applied");
     sim.run(60);

@@ -269,7 +269,12 @@ fn only_an_apply_moves_routes_to_a_new_domain() {
     sim.apply(unnamed("shop", "web")).expect("applied");
     assert_eq!(served_hosts(&mut sim), ["shop.apps.test"]);
     let env = sim.env("shop", "prod");
-    sim.ok(Command::Deploy(DeployCommand::Rollback { env, release: None, ports: Ports::default() }));
+    sim.ok(Command::Deploy(DeployCommand::Rollback {
+        restrictions: Default::default(),
+        env,
+        release: None,
+        ports: Ports::default(),
+    }));
     assert_eq!(served_hosts(&mut sim), ["shop.localhost"]);
 }
 

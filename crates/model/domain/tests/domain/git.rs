@@ -185,7 +185,12 @@ fn rollback_holds_against_a_push_that_was_on_its_way() {
     fixture.sim.run(20);
     let push = fixture.see("a", None);
     fixture.build(push, 1);
-    let back = DeployCommand::Rollback { env: fixture.env, release: None, ports: Ports::default() };
+    let back = DeployCommand::Rollback {
+        restrictions: Default::default(),
+        env: fixture.env,
+        release: None,
+        ports: Ports::default(),
+    };
     let request = (RequestId::from_parts(fixture.sim.now, 1), [0; 32]);
     fixture.sim.submit_as(fixture.by, &Command::Deploy(back), Some(request), None);
     assert_eq!(fixture.see("a", None), push);

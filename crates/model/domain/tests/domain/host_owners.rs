@@ -129,7 +129,8 @@ fn withdrawn_route_returns_by_no_restart_or_rollback() {
     assert!(routes(&sim, "blog").is_empty());
     route(&mut sim, "blog", "blog.test").expect("free");
     let release = sim.state.envs[&env].releases.first().copied();
-    let back = DeployCommand::Rollback { env, release, ports: Ports::default() };
+    let back =
+        DeployCommand::Rollback { restrictions: Default::default(), env, release, ports: Ports::default() };
     assert_eq!(outcome(sim.submit(Command::Deploy(back))), TAKEN);
 }
 

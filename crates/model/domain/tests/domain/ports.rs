@@ -138,7 +138,12 @@ fn developer_ports_are_in_range_and_env_keeps_its_port() {
     apply(&mut sim, developer, next.clone(), &[]).expect("the environment has the port");
     let env = sim.env("db", "prod");
     let first = sim.state.envs[&env].releases[0];
-    let back = Command::Deploy(DeployCommand::Rollback { env, release: Some(first), ports: known(&sim) });
+    let back = Command::Deploy(DeployCommand::Rollback {
+        restrictions: Default::default(),
+        env,
+        release: Some(first),
+        ports: known(&sim),
+    });
     sim.decide_as(developer, &back).expect("so it has for this release");
     sim.delete_env(env).expect("deleted");
     assert_eq!(refused(apply(&mut sim, developer, next, &[]), 5433), "forbidden", "it is new again");
@@ -212,7 +217,12 @@ fn an_operators_rollback_is_not_refused_for_a_port() {
     let env = first.env.expect("an environment");
     served(&mut sim, manifest("shop", "2", &[("web", 1, 64)], None));
     let ports = Ports { reserved: [5433].into(), ..known(&sim) };
-    let back = Command::Deploy(DeployCommand::Rollback { env, release: first.release, ports });
+    let back = Command::Deploy(DeployCommand::Rollback {
+        restrictions: Default::default(),
+        env,
+        release: first.release,
+        ports,
+    });
     sim.decide_as(developer, &back).expect_err("a developer's is checked");
     sim.decide_as(operator, &back).expect("it comes back");
 }

@@ -246,7 +246,12 @@ fn role_on_previews_gets_nothing_back_by_a_rollback() {
         }
         let env = sim.env("shop", "pr-1");
         let release = sim.state.envs[&env].releases.first().copied();
-        let back = Command::Deploy(DeployCommand::Rollback { env, release, ports: Ports::default() });
+        let back = Command::Deploy(DeployCommand::Rollback {
+            restrictions: Default::default(),
+            env,
+            release,
+            ports: Ports::default(),
+        });
         assert_rejected!(
             sim.submit_by(ci, back.clone()),
             Rejection::Preview(PreviewRefusal::Claim { ref path, .. }) if path == expected

@@ -163,7 +163,12 @@ fn run(sim: &mut SimCluster, act: &Act) {
             sim.submit(Command::Deploy(DeployCommand::Restart { env, ports: Default::default() }))
         })),
         Act::Rollback { app } => {
-            let rollback = |env| DeployCommand::Rollback { env, release: None, ports: Default::default() };
+            let rollback = |env| DeployCommand::Rollback {
+                restrictions: Default::default(),
+                env,
+                release: None,
+                ports: Default::default(),
+            };
             env(sim, app).map(|env| sim.submit(Command::Deploy(rollback(env))));
         }
         Act::Crash { nth } => {

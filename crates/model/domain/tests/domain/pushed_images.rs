@@ -193,7 +193,12 @@ fn images_of_the_last_releases_and_tags_are_kept() {
 
     let env = sim.env("shop", "prod");
     let first = sim.state.envs[&env].releases.first().copied();
-    let rollback = DeployCommand::Rollback { env, release: first, ports: Ports::default() };
+    let rollback = DeployCommand::Rollback {
+        restrictions: Default::default(),
+        env,
+        release: first,
+        ports: Ports::default(),
+    };
     assert_rejected!(sim.submit(Command::Deploy(rollback)), Rejection::Image(ImageRefusal::Removed { .. }));
     sim.assert_replays();
 }

@@ -81,7 +81,12 @@ fn quota_binds_apply_scale_and_rollback_across_envs() {
     ] {
         assert_rejected!(refused, Rejection::Quota(QuotaRefusal::Exceeded { resource: Memory, used, needed, .. }) if (used, needed) == (256 * MIB, 320 * MIB));
     }
-    let back = DeployCommand::Rollback { env, release: None, ports: Ports::default() };
+    let back = DeployCommand::Rollback {
+        restrictions: Default::default(),
+        env,
+        release: None,
+        ports: Ports::default(),
+    };
     assert_rejected!(sim.submit(Command::Deploy(back)), Rejection::Quota(QuotaRefusal::Exceeded { needed, .. }) if needed == 384 * MIB);
     sim.ok(scale(env, "web", 0));
     sim.apply(web("blog", "1", 2, 64)).expect("a process at zero uses nothing");

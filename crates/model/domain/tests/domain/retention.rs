@@ -150,7 +150,12 @@ fn failed_deploys_do_not_displace_releases_that_served() {
     let env = fixture.env;
     assert_eq!(fixture.sim.state.release_number(env, third), Some(3), "the history of deploys names it");
     let back_to = |release| {
-        Command::Deploy(DeployCommand::Rollback { env, release: Some(release), ports: Ports::default() })
+        Command::Deploy(DeployCommand::Rollback {
+            restrictions: Default::default(),
+            env,
+            release: Some(release),
+            ports: Ports::default(),
+        })
     };
     assert_rejected!(fixture.sim.submit(back_to(third)), Rejection::NotFound { .. });
     fixture.sim.ok(back_to(first));

@@ -173,8 +173,14 @@ fn failed_migration_fails_the_deploy_until_an_apply_repeats_it() {
     assert_eq!(it.replicas(), ["web 1", "web 1"]);
     let env = it.env;
     let release = it.sim.state.envs[&it.env].releases.last().copied();
-    let rollback =
-        |release| Command::Deploy(DeployCommand::Rollback { env, release, ports: Ports::default() });
+    let rollback = |release| {
+        Command::Deploy(DeployCommand::Rollback {
+            restrictions: Default::default(),
+            env,
+            release,
+            ports: Ports::default(),
+        })
+    };
     assert_rejected!(
         it.sim.submit(rollback(release)),
         Rejection::Run(RunRefusal::Unmigrated { release: 2, .. })

@@ -631,6 +631,7 @@ fn rollback_undoes_the_values_of_a_failed_deploy() {
     assert_eq!(sim.state.deploys[&sim.latest_deploy(env)].state, DeployState::Failed);
     let values = EarlierValues::Leave;
     sim.ok(Command::Secrets(SecretsCommand::RollBackRelease {
+        restrictions: Default::default(),
         env,
         release,
         ports: Ports::default(),
@@ -725,6 +726,7 @@ fn routine_commands_leave_out_the_secrets_of_a_failed_apply() {
         Command::Secrets(SecretsCommand::Carry { env, base: 2 }),
         Command::Secrets(SecretsCommand::ApplyDerived { env, apply: Box::new(apply) }),
         Command::Secrets(SecretsCommand::RollBackRelease {
+            restrictions: Default::default(),
             env,
             release: first,
             ports,

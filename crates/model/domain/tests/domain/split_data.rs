@@ -32,7 +32,12 @@ pub fn serve(sim: &mut SimCluster, manifest: Manifest) -> EnvId {
 }
 
 fn roll_back(sim: &mut SimCluster, env: EnvId) {
-    sim.ok(Command::Deploy(DeployCommand::Rollback { env, release: None, ports: Ports::default() }));
+    sim.ok(Command::Deploy(DeployCommand::Rollback {
+        restrictions: Default::default(),
+        env,
+        release: None,
+        ports: Ports::default(),
+    }));
 }
 
 fn wanted(sim: &SimCluster, env: EnvId) -> u32 {

@@ -331,13 +331,21 @@ impl Runner {
                 scale(env, process, to.parse().expect("a number"))
             }
             ["restart"] => Command::Deploy(DeployCommand::Restart { env, ports: Default::default() }),
-            ["rollback"] => {
-                Command::Deploy(DeployCommand::Rollback { env, release: None, ports: Default::default() })
-            }
+            ["rollback"] => Command::Deploy(DeployCommand::Rollback {
+                restrictions: Default::default(),
+                env,
+                release: None,
+                ports: Default::default(),
+            }),
             ["rollback", number] => {
                 let number: usize = number.parse().expect("a number");
                 let release = Some(self.sim.state.envs[&env].releases[number - 1]);
-                Command::Deploy(DeployCommand::Rollback { env, release, ports: Default::default() })
+                Command::Deploy(DeployCommand::Rollback {
+                    restrictions: Default::default(),
+                    env,
+                    release,
+                    ports: Default::default(),
+                })
             }
             ["void", alias] => {
                 let request = self.request_id(alias);

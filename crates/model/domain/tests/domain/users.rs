@@ -9,7 +9,7 @@ use holdfast_types::{DurationMs, PersonId, TokenId};
 use proptest::prelude::*;
 
 fn remove(person: PersonId) -> Command {
-    Command::User(UserCommand::Remove { person })
+    Command::User(UserCommand::Remove { person, hand_over: Default::default() })
 }
 
 fn revoke(token: TokenId) -> Command {

@@ -377,7 +377,15 @@ fn every_deploy_kind_replaces_replicas_one_at_a_time() {
         (None, 2),
         (Some(Command::Deploy(DeployCommand::Restart { env, ports: ports.clone() })), 2),
         (Some(Command::Secrets(secrets)), 2),
-        (Some(Command::Deploy(DeployCommand::Rollback { env, release: None, ports })), 1),
+        (
+            Some(Command::Deploy(DeployCommand::Rollback {
+                restrictions: Default::default(),
+                env,
+                release: None,
+                ports,
+            })),
+            1,
+        ),
     ] {
         let before = fixture.ready();
         match command {

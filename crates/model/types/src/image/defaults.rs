@@ -1,7 +1,7 @@
 //! What the images of a release supply where its manifest is silent.
 
 use crate::{
-    Name,
+    ByteSize, Name,
     image::{ImageDefaults, Pins},
     limits,
     manifest::{Manifest, Port, Process, ValidationError, Volume},
@@ -11,6 +11,25 @@ use std::{collections::BTreeMap, path::Path};
 
 /// A `VOLUME` in a folder with one of these names holds nothing that has to last.
 const TEMPORARY_FOLDERS: [&str; 7] = ["tmp", "temp", "run", "cache", ".cache", "log", "logs"];
+
+/// The size of the `tmpfs` that a read-only process gets for such a folder.
+const TEMPORARY_SIZE: ByteSize = ByteSize::from_mib(256);
+
+/// Docker keeps each `VOLUME` of a read-only container writable. Those for temporary files get no volume here, so they
+/// get a `tmpfs`. `volumes` has the paths of the volumes that the process mounts.
+fn add_tmpfs_for_volumes(process: &mut Process, image: &ImageDefaults, volumes: &[&str]) {
+    for path in image.volumes.iter().map(|path| path.trim_end_matches('/')) {
+        let mut mounts = volumes.iter().copied().chain(process.tmpfs.keys().map(String::as_str));
+        let is_free = !mounts.any(|mount| Volume::overlap(mount, path));
+        if is_free && is_temporary(path) && Process::can_have_tmpfs_at(path) {
+            process.tmpfs.insert(path.to_owned(), TEMPORARY_SIZE);
+        }
+    }
+}
+
+fn is_temporary(path: &str) -> bool {
+    path.split('/').any(|part| TEMPORARY_FOLDERS.contains(&part))
+}
 
 impl Manifest {
     /// Returns a copy of the manifest in which missing ports and health checks are filled in from its images.
@@ -35,6 +54,11 @@ impl Manifest {
                     *word = secret_reference::escape(word);
                 }
             }
+        }
+
+        for (name, workload) in manifest.workloads_mut().filter(|(_, it)| it.sandbox.read_only) {
+            let covered: Vec<&str> = self.mounts_of(name).map(|(_, path)| path).collect();
+            add_tmpfs_for_volumes(workload, &images.get(Some(name)).defaults, &covered);
         }
 
         for (index, route) in manifest.routes.iter_mut().enumerate() {
@@ -106,7 +130,7 @@ impl Manifest {
         let mut paths = Vec::new();
         for path in &images.get(Some(name)).defaults.volumes {
             let is_covered = covered.iter().any(|outer| Path::new(path).starts_with(outer));
-            if !is_covered && !path.split('/').any(|part| TEMPORARY_FOLDERS.contains(&part)) {
+            if !is_covered && !is_temporary(path) {
                 paths.push(path.as_str());
             }
         }

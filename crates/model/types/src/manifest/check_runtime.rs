@@ -42,8 +42,16 @@ impl Manifest {
 }
 
 impl Process {
-    /// Checks `user`, `working_dir`, `hostname`, `extra_hosts`, `tmpfs` and `disposable`.
+    /// Whether a `tmpfs` can be mounted at this path.
+    pub(crate) fn can_have_tmpfs_at(path: &str) -> bool {
+        tmpfs_problem(path, TMPFS_MIN).is_none()
+    }
+
+    /// Checks `user`, `working_dir`, `hostname`, `extra_hosts`, `tmpfs`, `disposable`, `sandbox` and `hidden`.
     pub(super) fn check_runtime(&self, path: &str, errors: &mut Errors) {
+        self.sandbox.check(path, errors);
+        self.check_hidden(path, errors);
+
         if let Some(problem) = self.user.as_deref().and_then(Volume::owner_problem) {
             errors.add(format!("{path}.user"), problem);
         }

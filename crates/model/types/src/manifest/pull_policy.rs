@@ -1,6 +1,5 @@
 //! `pull`: when an apply takes the image that a tag has moved to.
 
-use super::Manifest;
 use crate::{
     DurationMs, ParseError,
     text_values::{as_text, plain_schema},
@@ -47,17 +46,3 @@ impl fmt::Display for PullPolicy {
 
 plain_schema!(PullPolicy, "pull policy", "string");
 as_text!(PullPolicy, "\"always\", \"missing\" or a duration, as in \"7d\"");
-
-impl Manifest {
-    /// Whether a process or task has `pull`, which version 1.1 cannot read.
-    pub fn has_pull_policies(&self) -> bool {
-        self.workloads().any(|(_, workload)| workload.pull.is_some())
-    }
-
-    /// Leaves `pull` out for a cluster that runs as version 1.1, so that a Compose file with `pull_policy` still deploys.
-    pub fn remove_pull_policies(&mut self) {
-        for (_, workload) in self.workloads_mut() {
-            workload.pull = None;
-        }
-    }
-}

@@ -127,6 +127,14 @@ impl Route {
         }
     }
 
+    /// Gives it the ranges, the password and the login of `rules`.
+    pub fn set_restrictions(&mut self, rules: RouteRules) {
+        self.allow_from = rules.allow_from;
+        self.basic_auth = rules.basic_auth;
+        self.login = rules.login;
+        self.public_paths = rules.public_paths;
+    }
+
     /// Whether it has a key that version 1.0 does not know.
     pub fn is_new_in_1_1(&self) -> bool {
         self.rules().is_new_in_1_1() || !self.http.compress

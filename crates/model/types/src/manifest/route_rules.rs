@@ -98,6 +98,17 @@ impl RouteRules {
         self.public_paths = common;
     }
 
+    /// Takes on the ranges, the password and the login of `kept`, as far as that has them.
+    pub fn keep_restrictions_of(&mut self, kept: &Self) {
+        if kept.allow_from.is_some() {
+            self.allow_from.clone_from(&kept.allow_from);
+        }
+        if kept.basic_auth.is_some() {
+            self.basic_auth.clone_from(&kept.basic_auth);
+        }
+        self.add_login_of(kept);
+    }
+
     /// Whether a client with this address is served. `kind` is called only if the address is in a range.
     ///
     /// A range admits no instance of another environment, unless it is the whole internet (`0.0.0.0/0`, `::/0`). A host

@@ -39,6 +39,10 @@
   // An app on another port can set the cookie of its own session and link to it. So only the page that follows a login
   // in this tab changes the session.
   const loginTarget = document.querySelector('form[action$="/login"] [name=to]');
+  // A visitor returns to the whole link: its fragment reaches no server, and a provider's login may cut its query off.
+  if (storage && location.search && loginTarget?.value.startsWith("/visit?")) {
+    sessionStorage.setItem("visit", loginTarget.value + location.hash);
+  }
   const startLogin = () => storage && sessionStorage.setItem("login", Date.now());
   if (storage && own && !loginTarget && Date.now() - Number(sessionStorage.getItem("login")) < LOGIN) {
     storage.setItem("prefix", own);
@@ -54,6 +58,16 @@
     return leave(inSession(loginTarget.value) + location.hash);
   }
   if (storage && own) history.replaceState(null, "", location.origin + here + location.hash);
+  const site = document.querySelector("a#site");
+  if (site) {
+    const saved = storage && sessionStorage.getItem("visit");
+    const visit = new URL(saved?.startsWith(here) ? saved : location.href, location.origin);
+    const url = new URL(site.href);
+    url.searchParams.set("to", visit.searchParams.get("to") ?? "");
+    url.hash = location.hash || visit.hash;
+    if (saved) sessionStorage.removeItem("visit");
+    return leave(url);
+  }
   hideToken(document);
 
   addEventListener("click", (event) => {

@@ -106,8 +106,7 @@ pub(super) async fn editable_manifest(page: &PageContext, names: &[&str; 2]) -> 
     must_deploy(page)?;
     let current = page.get(&routes::ENV_MANIFEST, names, "").await?;
     if current.are_files_hidden {
-        let detail =
-            "this manifest has files that only those may read who may run commands in its environment";
+        let detail = "this manifest has files or values that only those may read who may run commands in its environment";
         return Err(Problem::new(Code::Forbidden, detail)
             .with_hint("holdfast apply -f YOUR_MANIFEST")
             .into());

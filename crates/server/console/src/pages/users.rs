@@ -13,7 +13,7 @@ use crate::{
     page_context::{ApiResult, PageContext},
 };
 use axum::response::Response;
-use holdfast_api::{PersonRow, routes};
+use holdfast_api::{PersonRow, TokenRow, routes};
 use maud::{Html, html};
 
 const NEW_PASSWORD: Field = Field::new("password", "New password", Kind::Password("new-password"));
@@ -72,9 +72,15 @@ pub(crate) static ACTIONS: &[Action] = &[
     Action::new("unlink-member", "Unlink from the login provider", &routes::MEMBER_UNLINK)
         .command("users unlink {name}")
         .note("Ends the sessions that were opened with the provider."),
-    Action::new("remove-member", "Remove the user", &routes::MEMBER_REMOVE)
-        .command("users delete {name}")
-        .note("Ends the user's sessions and revokes the tokens. The last owner cannot be removed."),
+    Action::new("remove-member", "Remove the user", &routes::MEMBER_REMOVAL)
+        .command("users delete {name} --to {to}")
+        .note("Ends the user's sessions and tokens, and the tokens that this user has made. A token that you hand over \
+             keeps its secret. The last owner cannot be removed.")
+        .fields(&[
+            Field::new("hand_over", "Ids of tokens to hand over, separated by spaces", Kind::Words),
+            Field::new("to", "The user who gets them, if not you", Kind::Optional),
+        ])
+        .arguments(|form| repeated("--hand-over", form.get("hand_over"))),
     Action::new("service", "Create a service account", &routes::TOKEN_CREATE)
         .command("tokens create {name} --role {role} --service --expires-in {expires_in}")
         .note(
@@ -109,10 +115,10 @@ async fn render(page: &PageContext) -> ApiResult<Html> {
 
     // A service account is a token that is limited to scopes.
     let mut services = None;
+    let mut all_tokens = Vec::new();
     if page.may(&routes::TOKENS) {
-        let mut tokens = page.all(&routes::TOKENS, &[], "").await?;
-        tokens.retain(|token| token.scopes.is_some());
-        services = Some(tokens);
+        all_tokens = page.all(&routes::TOKENS, &[], "").await?;
+        services = Some(Vec::from_iter(all_tokens.iter().filter(|token| token.scopes.is_some()).cloned()));
     }
 
     // Only a user has personal tokens. A login with a token may belong to no user.
@@ -140,7 +146,7 @@ async fn render(page: &PageContext) -> ApiResult<Html> {
     Ok(html! {
         (head("Users", &forms.collapsed(page, common_actions)))
         @match &users {
-            Some(users) => { (users_table(page, &users.rows)) (next_page(page, users.next.as_deref())) }
+            Some(users) => { (users_table(page, &users.rows, &all_tokens)) (next_page(page, users.next.as_deref())) }
             None => p .quiet { "Your role cannot list other users." },
         }
         @if let Some(services) = &services {
@@ -157,13 +163,13 @@ async fn render(page: &PageContext) -> ApiResult<Html> {
 }
 
 /// The users, below the forms of the one that is chosen.
-fn users_table(page: &PageContext, rows: &[PersonRow]) -> Html {
+fn users_table(page: &PageContext, rows: &[PersonRow], tokens: &[TokenRow]) -> Html {
     let may_manage = page.may(&routes::MEMBER_SET);
     let row = page.url.param(ROW);
     let actions: Column<'_, PersonRow> = ("Actions", &|user| user_links(page, user));
     let chosen = rows.iter().find(|user| may_manage && user.name.as_str() == row);
     html! {
-        @if let Some(user) = chosen { (user_forms(page, user)) }
+        @if let Some(user) = chosen { (user_forms(page, user, tokens)) }
         (list_with("members", "Users", rows, page.now, may_manage.then_some(actions)))
     }
 }
@@ -177,13 +183,19 @@ fn user_links(page: &PageContext, user: &PersonRow) -> Html {
 }
 
 /// Renders the forms of all actions whose path names a user.
-fn user_forms(page: &PageContext, user: &PersonRow) -> Html {
+fn user_forms(page: &PageContext, user: &PersonRow, tokens: &[TokenRow]) -> Html {
     let forms = Forms::default()
         .hidden("name", &user.name)
         .choices("role", page.grantable_roles())
         .value("role", user.role);
     let actions = ACTIONS.iter().filter(|action| action.operation.path.contains("{name}"));
-    let content = html! { div .acts { (forms.collapsed(page, actions)) } };
+    let made = tokens.iter().filter(|token| token.ends_with(&user.name, page.now));
+    let content = html! {
+        @for token in made {
+            p { "The token " strong { (token.name) } " (" span .id { (token.id) } ") ends with this user, unless you hand it over." }
+        }
+        div .acts { (forms.collapsed(page, actions)) }
+    };
     card("row", &format!("User {}", user.name), &content)
 }
 

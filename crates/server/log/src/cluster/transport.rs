@@ -269,7 +269,7 @@ pub(super) async fn decode_response<T: DeserializeOwned>(
 /// Decodes the content of a message or response.
 pub(super) fn content<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TransportError> {
     postcard::from_bytes(bytes)
-        .map_err(|error| TransportError::Refused(format!("it cannot be decoded: {error:?}")))
+        .map_err(|error| TransportError::Refused(format!("it cannot be decoded: {error}")))
 }
 
 /// Why a request to another member failed.

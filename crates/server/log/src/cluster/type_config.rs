@@ -241,7 +241,7 @@ pub fn decode_members(bytes: &[u8]) -> Result<Membership<NodeId, Member>, String
     let Some((&MEMBERSHIP, body)) = bytes.split_first() else {
         return Err("unsupported membership format".into());
     };
-    let stored: StoredMembers = postcard::from_bytes(body).map_err(|error| format!("{error:?}"))?;
+    let stored: StoredMembers = postcard::from_bytes(body).map_err(|error| error.to_string())?;
     stored.into_raft().map_err(|error| error.to_string())
 }
 

@@ -10,7 +10,7 @@ use holdfast_api::{
     RestartRequest, RollbackPlan, RollbackQuery, RollbackRequest, ScaleRequest,
 };
 use holdfast_domain::{
-    Command, DeployCommand, State,
+    Command, DeployCommand, Restrictions, State,
     plan::Observed,
     secrets::{EarlierValues, SecretsCommand, Undo},
     state::Release,
@@ -20,7 +20,11 @@ use holdfast_server_http::{
     lookup::{AppRef, EnvironmentRef},
     missing, refused, submission,
 };
-use holdfast_types::{EnvId, Name, ReleaseId, image::Pins, manifest::Manifest};
+use holdfast_types::{
+    EnvId, Name, ReleaseId,
+    image::Pins,
+    manifest::{Manifest, Route},
+};
 
 /// `GET …/envs`
 pub(crate) async fn list(read: Read, app: AppRef) -> Result<Page<EnvRow>> {
@@ -124,13 +128,10 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
     let destination = (env.org, &env.record.name, Some(env.id));
     warnings.extend(crate::microvms::warnings(state, &observed, destination, &target.manifest));
     warnings.extend(variables::warnings(state, Some(env.id), target.declared(), &target.images));
-    warnings.extend(manifest_diff::reopening_warnings(state, &env.record, &target.manifest));
-    if let Some(current) = manifest_diff::target(state, &env.record) {
-        warnings.extend(manifest_diff::lost_protection_warnings(
-            &current.manifest.routes,
-            &target.manifest.routes,
-        ));
-    }
+
+    let closed = state.with_kept_restrictions(env.id, &target.manifest);
+    let manifest = if read.query.reopen { &*target.manifest } else { &closed };
+    warnings.extend(restriction_warnings(&closed, &target.manifest, read.query.reopen));
 
     for process in state.scaled_back_by_rollback(env.id, &target.manifest) {
         warnings
@@ -150,18 +151,31 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
 
     let undo = Undo::of(state, env.id, id, EarlierValues::Leave)
         .map_err(|rejection| submission::would_be_refused(&rejection))?;
-    let mut changes = manifest_diff::changes(state, Some(&env.record), &target.manifest, &target.images);
+    let mut changes = manifest_diff::changes(state, Some(&env.record), manifest, &target.images);
     changes.extend(variables::undone(&undo));
 
     let release =
         releases::row(state, &env.record, id).ok_or_else(|| missing(format_args!("release {id}")))?;
     Ok(RollbackPlan {
         release,
-        changes: manifest_diff::without_file_hashes(changes),
+        changes: manifest_diff::shown(state, Some(&env.record), None, changes),
         // These secrets have changed since that release, and the rollback leaves them as they are.
         changed_secrets: undo.kept.into_iter().collect(),
         warnings,
     })
+}
+
+/// What a rollback does with the restrictions that `closed` has, and that the manifest of its release lacks.
+fn restriction_warnings(closed: &Manifest, target: &Manifest, reopens: bool) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for route in closed.routes.iter().filter(|route| !target.routes.contains(route)).filter_map(Route::key) {
+        warnings.push(if reopens {
+            format!("the route {route} loses the login, password or allow_from that it has now")
+        } else {
+            format!("the route {route} keeps its login, password or allow_from; holdfast rollback --reopen removes them")
+        });
+    }
+    warnings
 }
 
 /// The command that undoes the last deploy of an environment, if that changed only secrets or variables.
@@ -210,14 +224,16 @@ pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef)
     let values = if write.body.with_secrets { EarlierValues::Restore } else { EarlierValues::Leave };
     let undo = Undo::of(&write.state, env.id, id, values)
         .map_err(|rejection| submission::would_be_refused(&rejection))?;
+    let restrictions = if write.body.reopen { Restrictions::Remove } else { Restrictions::Keep };
     if undo.is_empty() {
-        return Ok(Command::Deploy(DeployCommand::Rollback { env: env.id, release: Some(id), ports }).into());
+        let rollback = DeployCommand::Rollback { env: env.id, release: Some(id), restrictions, ports };
+        return Ok(Command::Deploy(rollback).into());
     }
 
     // The rollback makes a new version of the secrets. Without the lock, values that another request encrypts for that
     // version at the same time would be refused.
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
-    let command = SecretsCommand::RollBackRelease { env: env.id, release: id, ports, values };
+    let command = SecretsCommand::RollBackRelease { env: env.id, release: id, restrictions, ports, values };
     Ok(Prepared::new(Command::Secrets(command)).with_lock(lock))
 }
 

@@ -4,6 +4,7 @@
 //! `statuses` reports them to the forge. So a forge that hangs delays no deploy.
 
 pub(crate) mod connect;
+mod env_files;
 pub(crate) mod keys;
 mod polls;
 mod pushes;

@@ -2,10 +2,10 @@
 //! checks as a request with that token.
 
 use super::{
-    Followed, keys,
+    Followed, env_files, keys,
     review::{self, Review},
 };
-use crate::{apply, previews};
+use crate::apply;
 use holdfast_api::{ApplyRequest, Code, PlanAnswer, builds::CommitApply};
 use holdfast_domain::{
     Actor, Author, State,
@@ -94,8 +94,25 @@ async fn advance(followed: &Followed, number: u64, push: &Push) -> Result<()> {
                 Box::pin(deploy(followed, actor, number, push)).await
             }
         }
+        PushState::Waiting if push.why.as_deref().is_some_and(env_files::is_awaited_in) => {
+            retry_with_values(followed, number, push).await
+        }
         _ => Ok(()),
     }
+}
+
+/// Starts a push again that waits for the values of a file of variables, once they are set. Its build may need them too.
+async fn retry_with_values(followed: &Followed, number: u64, push: &Push) -> Result<()> {
+    let Some((apply, env)) = built_apply(followed, push).await? else { return Ok(()) };
+    let state = followed.http.core.state();
+    if let Some(actor) = state.push_actor(followed.env, push.kind())
+        && env_files::questions(&state, env, &apply).is_empty()
+    {
+        followed
+            .submit(actor, GitStep::Retry { pull: push.pull.map(|pull| pull.number), after: number })
+            .await?;
+    }
+    Ok(())
 }
 
 /// The final state of a push, and the reason for it, if its build has ended without a result.
@@ -156,7 +173,6 @@ fn is_own_target(followed: &Followed, push: &Push, target: EnvId) -> bool {
 async fn built_apply(followed: &Followed, push: &Push) -> Result<Option<(CommitApply, EnvId)>> {
     let (Some(sealed), Some((_, env))) = (&push.request, push.run) else { return Ok(None) };
     let mut apply = keys::open_request(&followed.http, followed.org, sealed).await?;
-    previews::generate_route_passwords(&followed.http.core.state(), followed.org, &mut apply.request);
 
     if push.is_of_fork() {
         for (name, process) in &mut apply.request.manifest.processes {
@@ -202,9 +218,10 @@ pub(super) async fn check_approver(followed: &Followed, caller: &Caller, number:
 async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> Result<()> {
     let Followed { http, org, .. } = followed;
     let Some((apply, env)) = built_apply(followed, push).await? else { return Ok(()) };
-    let CommitApply { mut request, mut notes, build_secrets } = apply;
-
     let state = http.core.state();
+    let env_file_questions =
+        if push.is_of_fork() { Vec::new() } else { env_files::questions(&state, env, &apply) };
+    let CommitApply { mut request, mut notes, build_secrets, .. } = apply;
 
     // A connection from version 1.0 acts on behalf of the user who made it. Newer ones have tokens of their own.
     let caller = match state.git.get(&followed.env).map(|connection| connection.identity) {
@@ -235,7 +252,7 @@ async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> 
         Err(error) if review.privileges.is_empty() => return Err(error),
         Err(_) => return hold(followed, number, review).await,
     };
-    review.questions.extend(review::of_plan(&plan));
+    review.questions.extend(review::of_plan(&plan).into_iter().chain(env_file_questions));
     if !review.is_settled(state.approved_questions(followed.env, push, http.core.now())) {
         return hold(followed, number, review).await;
     }

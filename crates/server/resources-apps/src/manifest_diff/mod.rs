@@ -11,7 +11,7 @@ use holdfast_domain::{
 use holdfast_types::{
     Name,
     image::Pins,
-    manifest::{Manifest, Route, RouteMode, is_below_any},
+    manifest::{HIDDEN_VALUE, Manifest, Route, RouteMode, is_below_any},
     plan::RouteMatch,
 };
 use leaves::Flat;
@@ -56,7 +56,7 @@ pub(crate) fn changes(
     if changes.is_empty() && env.is_some_and(|env| !reopening_warnings(state, env, manifest).is_empty()) {
         changes.push(Difference {
             path: "deploy".into(),
-            before: Some("a failed one has restricted a route".into()),
+            before: Some("a route is more closed than its release says".into()),
             after: Some("deployed again".into()),
         });
     }
@@ -71,12 +71,28 @@ pub(crate) fn between(before: &Release, after: &Release) -> Vec<Difference> {
     compare(&old_values, &new_values)
 }
 
-/// The differences as users get them. Of a file they show only the size, because guesses at a password in it could be
-/// compared with its hash.
-pub(crate) fn without_file_hashes(mut changes: Vec<Difference>) -> Vec<Difference> {
-    for change in changes.iter_mut().filter(|change| leaves::is_file_content(&change.path)) {
-        change.before = change.before.as_deref().map(leaves::without_hash);
-        change.after = change.after.as_deref().map(leaves::without_hash);
+/// The differences as users get them, without the values that the `planned` manifest or any release of `env` hides. Of a
+/// file they show only the size, because guesses at a password in it could be compared with its hash.
+pub(crate) fn shown(
+    state: &State,
+    env: Option<&Environment>,
+    planned: Option<&Manifest>,
+    mut changes: Vec<Difference>,
+) -> Vec<Difference> {
+    let releases = env.iter().flat_map(|env| &env.releases).filter_map(|id| state.releases.get(id));
+    let manifests = releases.map(|release| &*release.manifest).chain(planned);
+    let hidden: BTreeSet<String> = manifests.flat_map(Manifest::hidden_paths).collect();
+
+    for change in &mut changes {
+        let hide: fn(&str) -> String = if hidden.contains(&change.path) {
+            |_| HIDDEN_VALUE.to_owned()
+        } else if leaves::is_file_content(&change.path) {
+            leaves::without_hash
+        } else {
+            continue;
+        };
+        change.before = change.before.as_deref().map(hide);
+        change.after = change.after.as_deref().map(hide);
 
         if change.before == change.after
             && let Some(after) = &mut change.after
@@ -87,16 +103,16 @@ pub(crate) fn without_file_hashes(mut changes: Vec<Difference>) -> Vec<Differenc
     changes
 }
 
-/// Warns about the routes that a failed deploy has closed, and to which this manifest gives other rules.
+/// Warns about the routes that a failed deploy or a rollback has kept closed, and to which this manifest gives other rules.
 pub(crate) fn reopening_warnings(state: &State, env: &Environment, manifest: &Manifest) -> Vec<String> {
     let Some(id) = state.env_names.get(&(env.app, env.name.clone())) else { return Vec::new() };
 
     let mut warnings = Vec::new();
-    for route in state.routes_closed_by_failure(*id) {
+    for route in state.routes_kept_closed(*id) {
         if !route.is_declared_in(manifest) {
             let name = &route.matches;
             warnings.push(format!(
-                "the route {name} loses the login, password or allow_from that a failed deploy gave it"
+                "the route {name} loses the login, password or allow_from that it has kept since a failed deploy or a rollback"
             ));
         }
     }

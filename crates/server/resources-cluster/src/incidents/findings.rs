@@ -131,7 +131,7 @@ fn classify(state: &State, org: OrgId, fault: &Fault) -> Option<Class> {
         Fault::LogBackup { .. } => Class::of_cluster("backups are old", AlertKind::BackupFailed, STALLED),
         Fault::Unrecoverable { .. } => Class::of_cluster("recovery", AlertKind::ClusterAtRisk, AT_RISK),
         Fault::BackupStore { .. } => Class::of_org(org, "backup store", AlertKind::VolumeAtRisk, AT_RISK),
-        Fault::NoChannel => return None,
+        Fault::NoChannel | Fault::DatabaseUnverified { .. } => return None,
         Fault::ChannelSuspended { name, .. } => {
             Class::of_org(org, format!("channel {name}"), AlertKind::ChannelSuspended, LASTING)
         }

@@ -1,4 +1,4 @@
-//! Metrics in the Prometheus text format. They are public, so they contain no names of orgs, apps or users.
+//! Metrics in the Prometheus text format. Every user of the machine can read them, so they contain no names of orgs, apps or users.
 
 mod certificates;
 mod cluster;

@@ -37,6 +37,9 @@ pub(super) fn add(status: &ClusterStatus, list: &mut ProblemList) {
 
     if let Some(database) = &status.database {
         let url = database.url.clone();
+        if database.is_unverified {
+            faults.push(Fault::DatabaseUnverified { url: url.clone() });
+        }
         match database.durability {
             durability @ (Durability::Unprotected | Durability::Unknown) => {
                 faults.push(Fault::DatabaseUnprotected { url, durability });

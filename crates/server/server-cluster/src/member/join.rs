@@ -350,7 +350,7 @@ async fn ask(
 }
 
 fn unreadable(error: PostcardError) -> JoinError {
-    JoinError::Unclear(format!("invalid response: {error:?}"))
+    JoinError::Unclear(format!("invalid response: {error}"))
 }
 
 /// Chooses and checks the database of a new member: its `own` URL if it has one, or else the `shared` one of the
@@ -563,7 +563,7 @@ fn join_token(core: &holdfast_server_core::Core, params: &Join) -> Result<TokenI
 }
 
 fn invalid_request(error: PostcardError) -> AdmissionError {
-    refused(&format!("invalid join request: {error:?}"))
+    refused(&format!("invalid join request: {error}"))
 }
 
 fn not_issued(error: CaError) -> AdmissionError {

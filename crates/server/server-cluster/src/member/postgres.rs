@@ -117,7 +117,8 @@ impl Cluster {
             Standby::Synchronous => Durability::Unprotected,
         };
         let error = status.error.map(|error| error.to_string());
-        Some(DatabaseRow { url: status.target.to_string(), durability, error })
+        let is_unverified = status.target.is_unverified();
+        Some(DatabaseRow { url: status.target.to_string(), durability, is_unverified, error })
     }
 
     /// Why this member cannot use its database.

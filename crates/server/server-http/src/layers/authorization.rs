@@ -8,6 +8,7 @@ use crate::{
     extract::{self, PathParams},
     instance_access, request_outcome,
     response::{ApiError, PendingProblem, Result, refused},
+    serve::Peer,
     sessions,
     state::{ApiState, Http},
 };
@@ -178,7 +179,8 @@ fn authenticate_caller(
     headers: &HeaderMap,
     extensions: &Extensions,
 ) -> Result<Option<Caller>> {
-    if operation.access == Access::Open {
+    let is_local_scrape = operation.path == routes::METRICS.path() && is_from_loopback(headers, extensions);
+    if operation.access == Access::Open || is_local_scrape {
         return Ok(None);
     }
 
@@ -198,6 +200,13 @@ fn authenticate_caller(
         Access::Node => drop(caller.node()?),
     }
     Ok(Some(caller))
+}
+
+/// Whether the client runs on this machine, and is no proxy for another one.
+fn is_from_loopback(headers: &HeaderMap, extensions: &Extensions) -> bool {
+    let is_proxy =
+        ["forwarded", "x-forwarded-for", "x-real-ip"].iter().any(|name| headers.contains_key(*name));
+    !is_proxy && extensions.get::<Peer>().is_some_and(|peer| peer.0.to_canonical().is_loopback())
 }
 
 impl Caller {

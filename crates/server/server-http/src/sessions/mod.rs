@@ -67,7 +67,8 @@ use std::collections::BTreeMap;
 pub const SESSIONS_PER_PRINCIPAL_MAX: usize = 20;
 /// Sessions on one server; past it the one that was idle for longest ends.
 const SESSIONS: usize = 10_000;
-const COOKIE: CookieName = CookieName { name: cookie::SESSION, same_site: "Strict" };
+const COOKIE: CookieName =
+    CookieName { name: std::borrow::Cow::Borrowed(cookie::SESSION), same_site: "Strict" };
 /// Tells the answering member which session a forwarded request has.
 const FORWARDED_SESSION: HeaderName = HeaderName::from_static("holdfast-vouched");
 /// The header with which browsers tell where a request comes from.

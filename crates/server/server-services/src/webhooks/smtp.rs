@@ -8,17 +8,21 @@
 //! - No error quotes the server's answer, so a channel cannot be used to read the greeting of another service.
 
 use super::targets::{MailTarget, Security};
-use holdfast_egress::{error_chain, is_inside};
+use holdfast_egress::{Verifier, error_chain, is_inside};
 use holdfast_types::DurationMs;
 use lettre::{
     Address, Message,
     transport::smtp::{
         self,
         authentication::{Credentials, DEFAULT_MECHANISMS},
-        client::{AsyncSmtpConnection, Certificate, TlsParameters},
+        client::{AsyncSmtpConnection, TlsParameters},
         commands,
         extension::ClientId,
     },
+};
+use rustls::{
+    client::danger::ServerCertVerifier as _,
+    pki_types::{CertificateDer, ServerName, UnixTime},
 };
 use std::{
     fmt,
@@ -57,6 +61,8 @@ pub enum Step {
     Connection,
     /// The upgrade to TLS.
     StartTls,
+    /// The check of the server's certificate.
+    Certificate,
     /// The command `AUTH`.
     Login,
     /// The command `MAIL`, with this address.
@@ -72,6 +78,7 @@ impl fmt::Display for Step {
         match self {
             Self::Connection => f.write_str("the connection"),
             Self::StartTls => f.write_str("STARTTLS"),
+            Self::Certificate => f.write_str("the check of the server's certificate"),
             Self::Login => f.write_str("the login"),
             Self::Sender(address) => write!(f, "the sender {address}"),
             Self::Recipient(address) => write!(f, "the recipient {address}"),
@@ -169,7 +176,7 @@ async fn connect(
     // Some providers refuse the library's default name, which is the loopback address.
     let client_name = ClientId::Domain(target.from.domain().to_owned());
     let initial_tls = match target.security {
-        Security::Tls => Some(tls_parameters(target, authorities).await?),
+        Security::Tls => Some(tls_parameters(target)?),
         Security::StartTls | Security::Plain => None,
     };
     let mut connection =
@@ -181,13 +188,16 @@ async fn connect(
         if !connection.can_starttls() {
             return Err(MailError::NoStartTls);
         }
-        let tls = tls_parameters(target, authorities).await?;
+        let tls = tls_parameters(target)?;
         connection
             .starttls(tls, &client_name)
             .await
             .map_err(|error| MailError::new(Step::StartTls, &error))?;
     }
 
+    if connection.is_encrypted() {
+        verify_server(&connection, target, authorities).await?;
+    }
     if let Some(login) = &target.login {
         assert!(connection.is_encrypted(), "a target without TLS has no login");
         let credentials = Credentials::new(login.user.clone(), login.password.clone());
@@ -199,19 +209,34 @@ async fn connect(
     Ok(connection)
 }
 
-/// Reads the certificate authorities of this machine. That takes some time, so it runs on a thread that may block.
-async fn tls_parameters(target: &MailTarget, authorities: &[Vec<u8>]) -> Result<TlsParameters, MailError> {
-    let mut builder = TlsParameters::builder(target.server_name().to_owned());
-    for authority in authorities {
-        let certificate = Certificate::from_der(authority.clone())
-            .map_err(|error| MailError::new(Step::Connection, &error))?;
-        builder = builder.add_root_certificate(certificate);
-    }
+/// The library takes no verifier of ours. So it checks only that the server has the key of its certificate, and
+/// [`verify_server`] checks that certificate before anything but `EHLO` is sent.
+fn tls_parameters(target: &MailTarget) -> Result<TlsParameters, MailError> {
+    let builder = TlsParameters::builder(target.server_name().to_owned());
+    let builder = builder.dangerous_accept_invalid_certs(true).dangerous_accept_invalid_hostnames(true);
+    builder.build_rustls().map_err(|error| MailError::new(Step::Connection, &error))
+}
 
-    match tokio::task::spawn_blocking(move || builder.build_rustls()).await {
-        Ok(parameters) => parameters.map_err(|error| MailError::new(Step::Connection, &error)),
-        Err(error) => Err(MailError::Failed { step: Step::Connection, why: error.to_string() }),
-    }
+async fn verify_server(
+    connection: &AsyncSmtpConnection,
+    target: &MailTarget,
+    authorities: &[Vec<u8>],
+) -> Result<(), MailError> {
+    let failed = |error: &dyn std::error::Error| MailError::Failed {
+        step: Step::Certificate,
+        why: error_chain(error),
+    };
+    let chain = connection.certificate_chain().map_err(|error| failed(&error))?;
+    let chain: Vec<CertificateDer<'static>> = chain.into_iter().map(Into::into).collect();
+    let authorities: Vec<CertificateDer<'static>> = authorities.iter().cloned().map(Into::into).collect();
+    let name = ServerName::try_from(target.server_name().to_owned()).map_err(|error| failed(&error))?;
+
+    // Reading the authorities of this machine takes some time.
+    let verified = tokio::task::spawn_blocking(move || {
+        let (own, issuers) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        Verifier::new(&authorities)?.verify_server_cert(own, issuers, &name, &[], UnixTime::now())
+    });
+    verified.await.map_err(|error| failed(&error))?.map(drop).map_err(|error| failed(&error))
 }
 
 /// Sends the envelope and the content. The library's own `send` would give up at the first refused recipient.

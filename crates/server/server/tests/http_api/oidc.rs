@@ -163,7 +163,10 @@ async fn linked_user_logs_in_and_returns_to_target() {
         answer.status() == 200 && refresh.starts_with("0;url=/s/") && refresh.ends_with("/nodes"),
         "{answer:?}"
     );
-    assert!(cookies(&answer).iter().any(|line| line.starts_with("holdfast-login=; ")), "taken back");
+    assert!(
+        cookies(&answer).iter().any(|line| line.starts_with("holdfast-login-") && line.contains("=; ")),
+        "taken back"
+    );
     let session = seen(answer).await.session.expect("a session");
     let who: Whoami =
         fixture.api.bare("GET", routes::WHOAMI.path()).headers(session.clone()).fetch_json().await;
@@ -487,7 +490,7 @@ async fn login_requires_same_origin_and_sets_host_cookie() {
         seen(request.fetch().await).await.assert_refused(Code::Forbidden);
     }
     let sent = fixture.begin().await;
-    assert!(sent.cookie.starts_with("__Host-holdfast-login="), "{}", sent.cookie);
+    assert!(sent.cookie.starts_with("__Host-holdfast-login-"), "{}", sent.cookie);
     let unknown = seen(fixture.get("/login/other").fetch().await).await;
     unknown.assert_refused(Code::NotFound);
     let plain = TestServer::start().await;

@@ -766,7 +766,7 @@ async fn rollback_after_a_change_of_secrets_names_their_own_rollback() {
         api.submit(Command::Deploy(DeployCommand::Succeed { deploy })).await;
     };
     let plan = async |target: Option<&str>| {
-        let query = holdfast_api::RollbackQuery { target: target.map(str::to_owned) };
+        let query = holdfast_api::RollbackQuery { target: target.map(str::to_owned), reopen: false };
         api.owner().read_with(routes::ROLLBACK_PLAN, SHOP_PROD, &query).await
     };
     succeed(api.apply(IMAGE).await).await;

@@ -187,7 +187,7 @@ async fn rollback_of_a_colleague_closes_a_route_too() {
     let fixture = Fixture::start(&[office()]).await;
     fixture.apply(&fixture.pipeline, &file(1, &[open()])).await.expect("its own file may open it");
 
-    let rollback = RollbackRequest { release: None, with_secrets: false };
+    let rollback = RollbackRequest { release: None, with_secrets: false, reopen: false };
     fixture
         .colleague
         .write(routes::ROLLBACK, SHOP_PROD, fixture.api.id(), &rollback)

@@ -422,10 +422,10 @@ async fn rollback_deploy_and_restart_share_the_write_path() {
     let second = api.write(routes::DEPLOY, SHOP_PROD, &second).await.expect("deployed");
     assert_eq!(second.result.release_number, Some(2));
     assert_eq!(second.result.image.expect("pinned"), pinned("registry.test/shop:2"));
-    let back = RollbackRequest { release: Some("1".into()), with_secrets: false };
+    let back = RollbackRequest { release: Some("1".into()), with_secrets: false, reopen: false };
     let back = api.write(routes::ROLLBACK, SHOP_PROD, &back).await.expect("rolled back");
     assert_eq!(back.result.release_number, Some(1));
-    let missing = RollbackRequest { release: Some("77".into()), with_secrets: false };
+    let missing = RollbackRequest { release: Some("77".into()), with_secrets: false, reopen: false };
     let missing = refusal(api.write(routes::ROLLBACK, SHOP_PROD, &missing).await);
     assert_eq!((missing.code, missing.outcome), (Code::NotFound, Outcome::NotExecuted));
     let restart = api.write(routes::RESTART, SHOP_PROD, &RestartRequest::default()).await.expect("restarted");

@@ -52,20 +52,13 @@ pub fn read(text: &str) -> Result<Source, Fault> {
     let mut source = Source { has_variable_names: true, possibly_present, ..Source::default() };
 
     for entry in dotenv::read(text)? {
-        let kind = match (entry.quote, detect_kind(entry.text.as_bytes())) {
-            (None, kind) => kind,
-            (Some(_), ValueKind::Text) => ValueKind::Text,
-            (Some(_), _) => ValueKind::String,
+        let kind = match detect_kind(entry.text.as_bytes()) {
+            kind if !entry.is_quoted => kind,
+            ValueKind::Text => ValueKind::Text,
+            _ => ValueKind::String,
         };
 
-        // In single quotes a shell does not expand it either.
-        if entry.quote != Some('\'') && entry.text.contains("${") {
-            let line = entry.line;
-            let name = &entry.name;
-            source.notes.push(format!("line {line}: ${{…}} in {name} is not expanded"));
-        }
-
-        let line = if entry.quote.is_none() { entry.line } else { 0 };
+        let line = if entry.is_quoted { 0 } else { entry.line };
         let key = entry.name.parse().map_err(EntryError::Key);
         source.add_text(&entry.name, key, kind, entry.text.as_bytes(), line);
     }
@@ -99,14 +92,14 @@ mod tests {
     #[test]
     fn quoted_values_skip_type_detection() {
         let text =
-            "PORT=8080\nNAME='8080'\nKEY='a\nb'\nPYTHON=3.10\nURL=http://${HOST}/\nRAW='${HOST}'\nA B=1\n";
+            "PORT=8080\nNAME='8080'\nKEY='a\nb'\nPYTHON=3.10\nURL=http://db:${PORT}/\nRAW='${HOST}'\nA?B=1\n";
         let source = read(text).expect("lines");
         let value = |name: &str| source.values.get(name).map(|body| (kind(body), body.value.to_string()));
         assert_eq!(value("PORT"), Some((ValueKind::Number, "8080".into())));
         assert_eq!(value("NAME"), Some((ValueKind::String, "\"8080\"".into())));
         assert_eq!(value("KEY"), Some((ValueKind::Text, "\"a\\nb\"".into())));
         assert_eq!(value("PYTHON"), Some((ValueKind::String, "\"3.10\"".into())));
-        assert_eq!(source.notes, ["line 6: ${…} in URL is not expanded"]);
+        assert_eq!(value("URL"), Some((ValueKind::String, "\"http://db:8080/\"".into())));
         assert_eq!((source.values.len(), source.rejected.len()), (6, 1), "what is no key is left");
     }
 }

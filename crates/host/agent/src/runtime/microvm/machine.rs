@@ -161,6 +161,7 @@ impl Machine {
             process: parse_part(&config["process"])?,
             mounts: parse_part(&config["mounts"])?,
             read_only: parse_part(&config["linux"]["readonlyPaths"])?,
+            is_root_read_only: self.spec.sandbox.read_only,
             sysctl: parse_part(&config["linux"]["sysctl"])?,
             memory: self.spec.memory.bytes(),
             pids: self.spec.pids_limit.unwrap_or(limits::INSTANCE_PIDS),

@@ -215,3 +215,27 @@ async fn response_that_the_app_cuts_off_does_not_look_complete() {
     }
     assert_eq!(site.edge.metric("holdfast_edge_http_compressed_total"), 2);
 }
+
+#[tokio::test]
+async fn each_answer_for_a_compressible_page_varies() {
+    let site = site_with(vec![route(HOST, &[&pages().await])]).await;
+    let [mut client, _] = site.clients().await;
+
+    for (method, path, headers, varies) in [
+        ("GET", "/", &[][..], true),
+        ("HEAD", "/", &[BROWSER], true),
+        ("GET", "/", &[BROWSER, ("give-status", "304")], true),
+        ("GET", "/", &[BROWSER, ("give-status", "206")], true),
+        ("GET", "/", &[BROWSER, ("cookie", "a=b"), ("sec-fetch-site", "cross-site")], true),
+        ("GET", "/short", &[], false),
+        ("GET", "/", &[("give-content-type", "image/png")], false),
+    ] {
+        let reply = client.fetch(request(path, headers).method(method), full("")).await;
+        let expected = if varies { "Accept-Encoding" } else { "" };
+        assert_eq!(
+            (reply.header("vary"), reply.header("content-encoding")),
+            (expected, ""),
+            "{method} {headers:?}"
+        );
+    }
+}

@@ -1,6 +1,7 @@
 //! Routes with a login. The tests sign tickets as a server would.
 
 use super::*;
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use holdfast_os::{
     Clock as _, SystemClock,
     visit_tickets::{TicketKey, hash_secret},
@@ -16,6 +17,10 @@ const SCRIPT: VisitorId = VisitorId::Token(TokenId::from_u128(2));
 const LOGIN: LoginEvents = LoginEvents { proof: EventId::ZERO, judged: EventId::new(5) };
 const TOKEN: &str = "hf_for-visiting";
 const NAVIGATION: [(&str, &str); 2] = [("sec-fetch-mode", "navigate"), ("sec-fetch-dest", "document")];
+
+fn encoded(path: &str) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(path)
+}
 
 fn scope(app: &str) -> RoleScope {
     let [org, app, env] = ["main", app, "prod"].map(|name| name.parse().expect("a name"));
@@ -89,7 +94,7 @@ impl Begun {
     }
 
     async fn finish(&self, client: &mut Client, key: &TicketKey, to: &str) -> Reply {
-        let path = format!("{LOGIN_PATH}?ticket={}&to={to}", key.sign(&self.session));
+        let path = format!("{LOGIN_PATH}?ticket={}&to={}", key.sign(&self.session), encoded(to));
         client.get_with(&path, &[("cookie", &self.nonce)]).await
     }
 }
@@ -98,7 +103,7 @@ impl Begun {
 async fn log_in_with(client: &mut Client, change: impl FnOnce(&mut Session)) -> String {
     let mut begun = Begun::at(client).await;
     change(&mut begun.session);
-    let reply = begun.finish(client, &ticket_key(), "%2F").await;
+    let reply = begun.finish(client, &ticket_key(), "/").await;
     assert_eq!(reply.status, 303, "{}", reply.text);
     reply.cookie()
 }
@@ -118,7 +123,7 @@ async fn only_navigations_are_redirected_and_none_reaches_the_app() {
         assert_eq!((redirect.status, redirect.header("cache-control")), (303, "no-store"));
         assert!(
             location.starts_with("https://console.test/visit?")
-                && location.ends_with("&to=%2Fnotes%3Fpage%3D2"),
+                && location.ends_with(&format!("&to={}", encoded("/notes?page=2"))),
             "{location}"
         );
 
@@ -217,19 +222,17 @@ async fn ticket_needs_its_key_its_browser_its_host_and_its_time() {
         (&nonce, Session { visitor: VisitorId::User(PersonId::from_u128(9)), ..session.clone() }),
     ] {
         let begun = Begun { nonce: nonce.clone(), session };
-        let reply = begun.finish(&mut client, &ticket_key(), "%2F").await;
+        let reply = begun.finish(&mut client, &ticket_key(), "/").await;
         assert_eq!((reply.status, reply.header("set-cookie")), (403, ""), "{:?}", begun.session);
     }
 
     let begun = Begun { nonce, session };
-    assert_eq!(begun.finish(&mut client, &TicketKey::new(&[8; 32]), "%2F").await.status, 403);
+    assert_eq!(begun.finish(&mut client, &TicketKey::new(&[8; 32]), "/").await.status, 403);
 
     // Whatever the path to return to is, the browser stays on this site.
-    for (to, path) in [
-        ("%2Fnotes%3Fa%3Db", "/notes?a=b"),
-        ("%2F%2Fother.test", "//other.test"),
-        ("https%3A%2F%2Fother.test", "/"),
-    ] {
+    for (to, path) in
+        [("/notes?a=b", "/notes?a=b"), ("//other.test", "//other.test"), ("https://other.test", "/")]
+    {
         let reply = begun.finish(&mut client, &ticket_key(), to).await;
         assert_eq!(reply.header("location"), format!("https://{HOST}{path}"));
         let cookie = reply.header("set-cookie");
@@ -263,7 +266,12 @@ async fn session_opens_no_other_host_or_environment_and_serves_no_other_origin()
         (&[("sec-fetch-site", "same-site"), NAVIGATION[0], NAVIGATION[1]], 200),
         (&[("sec-fetch-site", "same-site"), ("sec-fetch-mode", "no-cors")], 403),
         (&[("sec-fetch-site", "same-site"), NAVIGATION[0], ("sec-fetch-dest", "iframe")], 403),
-        (&[("origin", "https://b.shop.test")], 403),
+        (&[("origin", "https://b.shop.test")], 200),
+        (&[("sec-fetch-site", "same-site"), ("referer", "https://b.shop.test/")], 200),
+        (&[("origin", "https://b.shop.test:8443")], 403),
+        (&[("origin", "http://b.shop.test")], 403),
+        (&[("origin", "https://c.shop.test")], 403),
+        (&[("origin", "null"), ("referer", "https://b.shop.test/")], 403),
     ] {
         let reply = client.fetch(request("/", headers).header("cookie", &cookie), full("")).await;
         assert_eq!(reply.status, status, "{headers:?}");
@@ -397,4 +405,65 @@ async fn websocket_ends_when_its_session_expires() {
     assert_eq!(read_all(&mut socket).await, "");
     assert!(SystemClock.now() >= expires);
     assert_eq!(client.get_with("/", &[("cookie", &cookie)]).await.status, 401);
+}
+
+#[tokio::test]
+async fn edge_answers_the_preflights_of_its_own_pages_only() {
+    let api = mirror(1).await;
+    let other = mirror(2).await;
+    let routes = vec![
+        closed(HOST, &api),
+        route("b.shop.test", &[&api]),
+        route("c.shop.test", &[&api]),
+        route("c.shop.test/blog", &[&other]),
+    ];
+    let site = site_with(routes).await;
+    let [mut client, _] = site.clients().await;
+
+    for (page, status, allowed) in
+        [("https://b.shop.test", 204, "https://b.shop.test"), ("https://c.shop.test", 401, "")]
+    {
+        let headers = [("origin", page), ("access-control-request-method", "PUT")];
+        let preflight = client.fetch(request("/orders", &headers).method("OPTIONS"), full("")).await;
+        assert_eq!((preflight.status, preflight.header("access-control-allow-origin")), (status, allowed));
+
+        let refusal = client.get_with("/orders", &headers[..1]).await;
+        assert_eq!((refusal.status, refusal.header("access-control-allow-origin")), (401, allowed));
+    }
+    assert_eq!(site.edge.of("backend_opened_total", api.instance), 0);
+}
+
+#[tokio::test]
+async fn tabs_that_begin_together_all_finish() {
+    let site = site_with(vec![closed(HOST, &mirror(1).await)]).await;
+    let [mut client, _] = site.clients().await;
+    let tabs = [Begun::at(&mut client).await, Begun::at(&mut client).await];
+
+    // A browser keeps one cookie of each name.
+    let jar: BTreeMap<_, _> = tabs.iter().filter_map(|tab| tab.nonce.split_once('=')).collect();
+    let nonces: Vec<String> = jar.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    for tab in &tabs {
+        let tab = Begun { nonce: nonces.join("; "), session: tab.session.clone() };
+        assert_eq!(tab.finish(&mut client, &ticket_key(), "/").await.status, 303);
+    }
+}
+
+#[tokio::test]
+async fn round_of_a_login_stays_on_the_hosts_of_its_environment() {
+    let wiki = mirror(1).await;
+    let routes =
+        vec![closed(HOST, &wiki), closed("b.shop.test", &wiki), closed("c.shop.test", &mirror(2).await)];
+    let site = site_with(routes).await;
+    let [mut client, _] = site.clients().await;
+    let step = |via: &str| format!("{LOGIN_PATH}?via={via}&to={}", encoded("/notes"));
+
+    let without_session = client.get_with(&step("b.shop.test"), &NAVIGATION).await;
+    assert!(without_session.header("location").starts_with("https://console.test/visit?"));
+
+    let cookie = log_in(&mut client).await;
+    for (via, location) in
+        [("b.shop.test", "https://b.shop.test/notes"), ("c.shop.test", ""), ("other.test", "")]
+    {
+        assert_eq!(client.get_with(&step(via), &[("cookie", &cookie)]).await.header("location"), location);
+    }
 }

@@ -92,7 +92,13 @@ fn rollback_checks_the_authors_of_earlier_values() {
     let refused = Err(SecretRefusal::ForeignAuthor { names, namespace: path("payroll") }.into());
     assert_eq!(sim.submit(secrets::roll_back(env, Some(1))), refused);
     let values = EarlierValues::Restore;
-    let with_values = SecretsCommand::RollBackRelease { env, release, ports: Ports::default(), values };
+    let with_values = SecretsCommand::RollBackRelease {
+        restrictions: Default::default(),
+        env,
+        release,
+        ports: Ports::default(),
+        values,
+    };
     assert_eq!(sim.submit(Command::Secrets(with_values)), refused);
 
     sim.ok(leave_org(bob));

@@ -385,7 +385,9 @@ impl Run {
     }
 
     fn replace(&mut self, who: u8) {
-        self.fixture.sim.ok(Command::User(UserCommand::Remove { person: self.who(who) }));
+        self.fixture
+            .sim
+            .ok(Command::User(UserCommand::Remove { person: self.who(who), hand_over: Default::default() }));
         let user = format!("p{}", self.fixture.sim.log.len());
         self.people[usize::from(who)] = self.fixture.sim.add_user(&user, Role::Operator);
         // Names in the rules resolve to the current users.

@@ -222,7 +222,7 @@ fn scheduled_change_is_published_or_reports_reason() {
     assert!(
         matches!(&events[0], Event::Config(ConfigEvent::Published { by, .. }) if *by == holdfast_domain::config::Author::Person(bob))
     );
-    fixture.sim.ok(Command::User(UserCommand::Remove { person: bob }));
+    fixture.sim.ok(Command::User(UserCommand::Remove { person: bob, hand_over: Default::default() }));
     assert_eq!(kinds(&fixture.sim.ok(due(two))), ["change.suspended"]);
     let why = fixture.change(two).suspended.clone().expect("a reason");
     assert_wording!("scheduler is no reviewer any more", why);

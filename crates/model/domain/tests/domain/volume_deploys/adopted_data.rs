@@ -70,6 +70,7 @@ impl Fixture {
 
     fn roll_back(&mut self) -> DeployState {
         self.sim.ok(Command::Deploy(DeployCommand::Rollback {
+            restrictions: Default::default(),
             env: self.env(),
             release: None,
             ports: Ports::default(),

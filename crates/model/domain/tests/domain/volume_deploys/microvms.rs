@@ -48,7 +48,12 @@ fn trust(fixture: &Fixture) -> Command {
 }
 
 fn roll_back(fixture: &Fixture) -> Command {
-    Command::Deploy(DeployCommand::Rollback { env: fixture.env(), release: None, ports: Ports::default() })
+    Command::Deploy(DeployCommand::Rollback {
+        restrictions: Default::default(),
+        env: fixture.env(),
+        release: None,
+        ports: Ports::default(),
+    })
 }
 
 fn restore_snapshot(fixture: &mut Fixture, number: u32) {

@@ -184,7 +184,12 @@ fn only_a_new_ready_made_image_gets_a_point() {
     assert_eq!((fixture.finish(), fixture.points()), (DeployState::Succeeded, vec![Some(3)]));
 
     let ports = Ports::known(&fixture.sim.state, &fixture.sim.observed);
-    fixture.sim.ok(Command::Deploy(DeployCommand::Rollback { env: fixture.env(), release: None, ports }));
+    fixture.sim.ok(Command::Deploy(DeployCommand::Rollback {
+        restrictions: Default::default(),
+        env: fixture.env(),
+        release: None,
+        ports,
+    }));
     assert_eq!((fixture.finish(), fixture.points()), (DeployState::Succeeded, vec![Some(3)]));
 }
 

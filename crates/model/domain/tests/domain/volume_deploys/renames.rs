@@ -81,7 +81,12 @@ impl Fixture {
     fn go_back_to(&mut self, number: usize) {
         let env = self.env();
         let release = Some(self.sim.state.envs[&env].releases[number - 1]);
-        self.sim.ok(Command::Deploy(DeployCommand::Rollback { env, release, ports: Ports::default() }));
+        self.sim.ok(Command::Deploy(DeployCommand::Rollback {
+            restrictions: Default::default(),
+            env,
+            release,
+            ports: Ports::default(),
+        }));
         assert_eq!(self.finish(), DeployState::Succeeded, "{}", self.explained());
     }
 
@@ -199,7 +204,12 @@ fn rollback_starts_no_app_empty_beside_its_data() {
     let delete = VolumeCommand::Delete { volume: volume_of_first, force: true, shown, confirmed };
     fixture.sim.ok(Command::Volume(delete));
 
-    let rollback = DeployCommand::Rollback { env: fixture.env(), release: None, ports: Ports::default() };
+    let rollback = DeployCommand::Rollback {
+        restrictions: Default::default(),
+        env: fixture.env(),
+        release: None,
+        ports: Ports::default(),
+    };
     let refusal = fixture.sim.submit(Command::Deploy(rollback)).expect_err("refused");
     assert!(refusal.to_string().contains("volume data of release 1 no longer exists"), "{refusal}");
 }

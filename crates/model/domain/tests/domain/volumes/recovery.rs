@@ -167,7 +167,12 @@ fn only_a_lower_number_shortens_the_history() {
     assert_eq!(fixture.kept_counts(fixture.data), [8, 0, 7, 4, 0]);
     fixture.deploy(more_often(Some(24)));
 
-    let rollback = DeployCommand::Rollback { env: fixture.env, release: None, ports: Ports::default() };
+    let rollback = DeployCommand::Rollback {
+        restrictions: Default::default(),
+        env: fixture.env,
+        release: None,
+        ports: Ports::default(),
+    };
     fixture.sim.ok(Command::Deploy(rollback));
     fixture.seconds(20);
     assert!(!fixture.sim.state.envs[&fixture.env].is_unsettled());

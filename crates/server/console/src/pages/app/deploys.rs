@@ -17,7 +17,7 @@ use maud::{Html, html};
 pub(crate) static ACTIONS: &[Action] = &[
     Action::new("rollback", "Roll back", &routes::ROLLBACK)
         .command("rollback {release} --app {app} --env {env}")
-        .note("Deploys the images and the manifest of that release. Its deploy tasks do not run again. Data in volumes stays as it is. So do secrets, except those that came with a failed deploy.")
+        .note("Deploys the images and the manifest of that release. Its deploy tasks do not run again. Data in volumes stays as it is. So do secrets, except those that came with a failed deploy. Routes keep their logins, passwords and allowed addresses.")
         .fields(&[Field::new("release", "Release", Kind::Optional)]),
     Action::new("pull", "Update images", &routes::PULL)
         .command("pull --app {app} --env {env}")

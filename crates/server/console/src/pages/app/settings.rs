@@ -194,7 +194,7 @@ fn manifest_part(
     match manifest {
         Ok(Some(current)) if current.are_files_hidden => html! {
             p .note {
-                "As declared in release " (current.release) ", without the content of its files. Only those who may run "
+                "As declared in release " (current.release) ", without its files and hidden values. Only those who may run "
                 "commands in this environment see them and edit the manifest here."
             }
             (part(&current.manifest))

@@ -6,7 +6,7 @@
 use super::target::{Endpoint, Target};
 use crate::{Chain, EntryHeader, Head, cluster::log::lock, entry::FIELDS, wal::ExportedEntry};
 use bytes::Bytes;
-use holdfast_types::{Index, limits};
+use holdfast_types::{Index, limits, tls_in_words};
 use serde::{Deserialize, Serialize};
 use std::{
     net::IpAddr,
@@ -76,6 +76,11 @@ pub(super) fn describe(error: &tokio_postgres::Error) -> String {
 pub(super) fn with_hint(why: String) -> String {
     let hints = [
         ("password missing", "give it with --log-password-file"),
+        (
+            "server does not support TLS",
+            "turn TLS on there, or accept an open connection with sslmode=disable",
+        ),
+        ("CaUsedAsEndEntity", "name the database's certificate with sslrootcert=FILE"),
         ("UnknownIssuer", "name the authority of the database's certificate with sslrootcert=FILE"),
         (
             "not valid for name",
@@ -84,8 +89,8 @@ pub(super) fn with_hint(why: String) -> String {
         ("UnsupportedCertVersion", "X.509 version 1 cannot be verified: issue it with a subjectAltName"),
     ];
     match hints.iter().find(|(text, _)| why.contains(text)) {
-        Some((_, hint)) => format!("{why}; {hint}"),
-        None => why,
+        Some((_, hint)) => format!("{}; {hint}", tls_in_words(&why)),
+        None => tls_in_words(&why),
     }
 }
 

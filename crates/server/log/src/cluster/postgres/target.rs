@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     fmt, io,
-    net::Ipv6Addr,
+    net::{IpAddr, Ipv6Addr},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -31,6 +31,7 @@ const FILES: [&str; 4] = ["sslrootcert", "sslcert", "sslkey", "passfile"];
 /// Parameters without effect: the log always goes to the primary, works through a pooler, and has its own heartbeats.
 const IGNORED: [&str; 6] =
     ["target_session_attrs", "load_balance_hosts", "gssencmode", "pgbouncer", "supa", "keepalives_count"];
+const NO_VERIFY: &str = "sslmode=no-verify";
 const RESERVED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'&').add(b'@');
 const RESERVED_IN_HOST: &AsciiSet = &RESERVED.add(b'/').add(b':').add(b'?');
 
@@ -53,7 +54,7 @@ pub enum TargetError {
     #[error("give one port, or one for each host")]
     PortCount,
     /// The parameter `sslmode` has an unknown value.
-    #[error("sslmode must be disable, prefer, require, verify-ca or verify-full")]
+    #[error("sslmode must be disable, prefer, require, verify-ca, verify-full or no-verify")]
     SslMode,
     /// The driver does not accept the URL.
     #[error("{}", super::session::describe(.0))]
@@ -201,6 +202,10 @@ fn encode_host(name: &str) -> String {
     }
 }
 
+fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
 fn decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
@@ -235,6 +240,32 @@ impl Target {
         let password = parts.password.map(decode);
         let target = Self { url, password_file: None, password, standby: Standby::default() };
         target.endpoints().map(|_| target)
+    }
+
+    /// Reads a URL that a user gives. Unless it is that of `stored`, the certificate of a server on another machine is
+    /// verified. Providers print `sslmode=require`, so only `no-verify` and `disable` turn that off.
+    ///
+    /// # Errors
+    /// As for [`Self::parse`].
+    pub fn from_input(url: &str, stored: Option<&Self>) -> Result<Self, TargetError> {
+        // The stored URL has only the modes of libpq.
+        let target = Self::parse(&url.replace(NO_VERIFY, "sslmode=require"))?;
+        if url.contains(NO_VERIFY) || !target.is_unverified() || stored.is_some_and(|it| it.url == target.url)
+        {
+            return Ok(target);
+        }
+
+        let mut parts = Parts::of(&target.url)?;
+        parts.parameters.insert("sslmode", "verify-full".into());
+        Ok(Self { url: parts.url(&parts.hosts), ..target.clone() })
+    }
+
+    /// Whether it may use TLS with a server on another machine, and accepts any certificate.
+    pub fn is_unverified(&self) -> bool {
+        self.endpoints().into_iter().flatten().any(|endpoint| {
+            let is_remote = endpoint.address.is_some_and(|(host, _)| !is_loopback(&host));
+            is_remote && ["prefer", "require"].contains(&&*endpoint.local_parameters["sslmode"])
+        })
     }
 
     /// The URL, without a password.
@@ -522,6 +553,24 @@ mod tests {
                 target.url()
             );
         }
+    }
+
+    #[test]
+    fn new_url_verifies_a_server_on_another_machine() {
+        let stored = Target::parse("postgres://me@old/log").expect("valid");
+        for (url, mode) in [
+            ("db/log", "verify-full"),
+            ("localhost,db/log?sslmode=require", "verify-full"),
+            ("db/log?sslmode=no-verify", "require"),
+            ("db/log?sslmode=disable", "disable"),
+            ("localhost,[::1]/log", "prefer"),
+            ("/log?host=/run/postgresql", "prefer"),
+            ("old/log", "prefer"),
+        ] {
+            let target = Target::from_input(&format!("postgres://me@{url}"), Some(&stored)).expect(url);
+            assert_eq!(target.endpoints().expect(url)[0].local_parameters["sslmode"], mode, "{url}");
+        }
+        assert!(stored.is_unverified());
     }
 
     #[test]

@@ -37,12 +37,11 @@ use holdfast_server_core::Secret;
 use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note};
 use holdfast_types::{DurationMs, Name, PersonId, cookie};
 use pending::{Pending, PendingLogin};
+use sha2::{Digest as _, Sha256};
 use std::net::IpAddr;
 
 /// How long a login may take at its provider.
 pub const OIDC_LOGIN_TIMEOUT: DurationMs = DurationMs::from_secs(600);
-/// Binds a login to its browser. `Lax`: the provider redirects the browser back to this site.
-const COOKIE: CookieName = CookieName { name: cookie::LOGIN, same_site: "Lax" };
 /// Maximum characters of a provider's text in a message.
 const PROVIDER_TEXT_CHARS: usize = 200;
 /// Maximum length of the page to continue with: browsers limit cookies to 4 KB.
@@ -72,10 +71,25 @@ impl Providers {
     }
 
     /// The `Set-Cookie` header that stores a login in the browser, or deletes it.
-    fn cookie(&self, login: &str) -> HeaderValue {
+    fn cookie(&self, state: &str, login: &str) -> HeaderValue {
         let ttl = if login.is_empty() { DurationMs::from_ms(0) } else { OIDC_LOGIN_TIMEOUT };
-        COOKIE.set(login, ttl, self.secure)
+        cookie_name(state).set(login, ttl, self.secure)
     }
+}
+
+/// The cookie that binds a login to its browser. Each login has its own, so that several tabs can log in at once. `Lax`:
+/// the provider redirects the browser back to this site.
+fn cookie_name(state: &str) -> CookieName {
+    let suffix = holdfast_types::hex::encode(&Sha256::digest(state)[..4]);
+    CookieName { name: format!("{}-{suffix}", cookie::LOGIN).into(), same_site: "Lax" }
+}
+
+/// The page to continue with, without the last parameters of its query if it is too long.
+fn shortened(to: &str) -> &str {
+    if to.len() <= RETURN_TO_BYTES {
+        return to;
+    }
+    to[..to.floor_char_boundary(RETURN_TO_BYTES)].rsplit_once(['?', '&']).map_or("/", |(start, _)| start)
 }
 
 /// Text from outside for a message: without control characters and shortened.
@@ -163,14 +177,14 @@ impl ProviderLogin<'_> {
         let nonce = Secret::make(random).reveal().to_owned();
         let verifier = Secret::make(random).reveal().to_owned();
         let provider = client.settings.name.clone();
-        let to = if to.len() > RETURN_TO_BYTES { "/".to_owned() } else { to };
+        let to = shortened(&to).to_owned();
         let login =
             PendingLogin { provider, device, previous: previous_session, nonce, verifier, to, begun: now };
 
         let location = client.authorization_url(&metadata, &state, &login);
         let location = HeaderValue::from_str(&location).map_err(|error| client.unavailable(error))?;
         let sealed_login = auth.providers.pending.seal(random, &state, &login);
-        let cookie = auth.providers.cookie(&sealed_login);
+        let cookie = auth.providers.cookie(&state, &sealed_login);
         Ok(Redirect { location, cookie })
     }
 
@@ -191,7 +205,7 @@ impl ProviderLogin<'_> {
             tracing::info!(provider = name, ?address, why, "a login with a provider failed");
         }
         self.record(format!("/login/{name}/callback"), identity, ended).await;
-        (opened, self.auth.providers.cookie(""))
+        (opened, self.auth.providers.cookie(&callback.state, ""))
     }
 
     /// Completes a login at the provider `name`, and opens a session for the user who is linked to the identity.
@@ -206,7 +220,10 @@ impl ProviderLogin<'_> {
     ) -> Result<LoggedIn> {
         let auth = self.auth;
         let client = self.auth.providers.find(name)?;
-        let cookie = COOKIE.values(self.headers, auth.providers.secure).next().unwrap_or_default();
+        let cookie = cookie_name(&callback.state)
+            .values(self.headers, auth.providers.secure)
+            .next()
+            .unwrap_or_default();
         let Some(login) = auth.providers.pending.take(&callback.state, name, cookie, auth.core.steady())
         else {
             let detail = format!(

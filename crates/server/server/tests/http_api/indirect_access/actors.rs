@@ -124,6 +124,8 @@ pub struct Wishes {
     pub reads_payroll: bool,
     /// The addresses that may connect to the mail port, if it has that port.
     pub mail_from: Option<&'static str>,
+    /// Whether its HTTP route lacks the login.
+    pub is_open: bool,
     pub has_volume: bool,
     pub memory: &'static str,
     /// The memory of its database, if it has one.
@@ -135,6 +137,7 @@ impl Wishes {
         image: OPEN_IMAGE,
         reads_payroll: false,
         mail_from: None,
+        is_open: false,
         has_volume: false,
         memory: "32Mi",
         database: None,
@@ -157,7 +160,7 @@ impl Wishes {
             Some(addresses) => format!(
                 "routes = [{{ process = 'web', listen = {MAIL_PORT}, allow_from = ['{addresses}'] }}]"
             ),
-            None => "routes = [{ process = 'web', login = true }]".to_owned(),
+            None => format!("routes = [{{ process = 'web', login = {} }}]", !self.is_open),
         });
         if self.has_volume {
             lines.push(

@@ -19,7 +19,7 @@ static LEFT_OUT: &[Declared] = declared! {
     ADOPT,
 
     // It only stops or removes something, or changes a size within the quota that `quotas.rs` tests.
-    APP_DELETE, PURGE, MEMORY_FIT, SCHEDULE_PAUSE, SCHEDULE_RESUME, RUN_STOP, RUN_CONFIRM, VOLUME_GROW,
+    PURGE, MEMORY_FIT, SCHEDULE_PAUSE, SCHEDULE_RESUME, RUN_STOP, RUN_CONFIRM, VOLUME_GROW,
     PUSHED_IMAGE_REMOVE, REQUEST_VOID,
 
     // It starts on another node only the instances that ran already, as they were. `volumes/moves.rs` tests who may.

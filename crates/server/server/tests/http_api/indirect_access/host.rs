@@ -136,7 +136,12 @@ impl Host {
         call(api, run, BuildCall::Fetched { commit, files: Digest::from_sha256([0; 32]) }).await;
 
         let request = ApplyRequest::new(job.env.clone(), wishes.manifest("shop", &job.env, version));
-        let request = Box::new(CommitApply { request, notes: Vec::new(), build_secrets: Default::default() });
+        let request = Box::new(CommitApply {
+            request,
+            missing_env_files: Default::default(),
+            notes: Vec::new(),
+            build_secrets: Default::default(),
+        });
         call(api, run, BuildCall::Built { request, images: BTreeMap::new() }).await;
     }
 

@@ -13,6 +13,7 @@
 
 mod actors;
 mod coverage;
+mod endings;
 mod files_and_secrets;
 mod forge;
 mod host;

@@ -79,7 +79,9 @@ pub static SIMPLE: [Simple; 23] = [
 ];
 
 /// The operations that [`Generator::perform`] has code for.
-pub static OTHERS: [Declared; 10] = [
+pub static OTHERS: [Declared; 12] = [
+    routes::MEMBER_REMOVAL.declared(),
+    routes::APP_DELETE.declared(),
     routes::SECRETS_SET.declared(),
     routes::APPLY.declared(),
     routes::UNDELETE.declared(),
@@ -99,12 +101,16 @@ enum Kind {
     Apply,
     SetValue,
     Undelete,
+    /// An environment is deleted, and comes back under another name.
+    Copy,
     Connect,
     Push,
     Approve,
     /// The other actions on the connection.
     Steer,
     Revoke,
+    DeleteMaker,
+    ReuseName,
     ChangeRole,
     SetQuota,
 }
@@ -125,7 +131,10 @@ fn some_kinds(random: &SimRandom) -> Vec<(Kind, u64)> {
         (Kind::Steer, 4),
         (Kind::SetValue, 4),
         (Kind::Undelete, 2),
+        (Kind::Copy, 2),
         (Kind::Revoke, 3),
+        (Kind::DeleteMaker, 3),
+        (Kind::ReuseName, 2),
         (Kind::ChangeRole, 3),
         (Kind::SetQuota, 1),
         (Kind::Visit, 4),
@@ -271,6 +280,9 @@ impl Generator {
             }
             Kind::Steer => world.act_on_git(&member, self.git_action(world)).await,
             Kind::Revoke => self.revoke(world, &member).await,
+            Kind::Copy => world.copy_by_undelete(&member, label).await,
+            Kind::DeleteMaker => world.delete_maker_of(self.pick(&CAST), self.random.percent(30)).await,
+            Kind::ReuseName => world.reuse_name_of_books().await,
             Kind::ChangeRole => {
                 let token = world.member(self.pick(&["lead", "lead", "dev", "ann", "ci"])).token;
                 let body = json!(payroll_role(self.pick(&[Some(TokenRole::Viewer), None])));
@@ -331,6 +343,7 @@ impl Generator {
             image: self.image(),
             reads_payroll: self.random.percent(35),
             mail_from: self.random.percent(12).then(|| self.pick(&[OFFICE, STRANGERS])),
+            is_open: self.random.percent(30),
             has_volume: self.random.percent(30),
             memory: self.pick(&["32Mi", "32Mi", "32Mi", "32Mi", "32Mi", "300Mi", "300Mi", "3Gi"]),
             database: has_database.then(|| self.pick(&["128Mi", "64Gi"])),

@@ -20,6 +20,7 @@ use holdfast_domain::{
     maintenance::MaintenanceEvent,
     runs::RunEvent,
     secrets::SecretEvent,
+    undelete::UndeleteEvent,
     volumes::VolumeEvent,
 };
 use holdfast_log::Log as _;
@@ -42,8 +43,14 @@ const PRIVATE_BASE: &str = "a build with a base image that needs the org's login
 const PUSHED_BASE: &str = "a build with a base image that was pushed";
 const TICKET: &str = "a ticket for a route with a login";
 const TEAM_LINK: &str = "the link of a maintenance";
+pub const TOKEN_OF_DELETED_USER: &str = "a token whose maker was deleted";
+pub const REUSED_NAME: &str = "a role on an app whose name was reused";
+const PREVIEW_OF_PRIVATE_SITE: &str = "a preview of a site with a login";
 /// What the histories of one run must have had.
-pub const MUST_BE_SEEN: [&str; 10] = [
+pub const MUST_BE_SEEN: [&str; 13] = [
+    TOKEN_OF_DELETED_USER,
+    REUSED_NAME,
+    PREVIEW_OF_PRIVATE_SITE,
     TICKET,
     TEAM_LINK,
     RELEASE_OF_BRANCH,
@@ -136,6 +143,42 @@ impl Oracle {
         }
     }
 
+    /// Learns that a token has to stop working, although no event names it.
+    pub fn expect_ended(&mut self, token: TokenId, why: &str) {
+        self.count(why);
+        self.end(token);
+    }
+
+    fn end(&mut self, token: TokenId) {
+        self.revoked.insert(token);
+        if let Some(profile) = self.profiles.get_mut(&token) {
+            profile.is_revoked = true;
+        }
+    }
+
+    /// A preview of a site with a login has one too, and an environment that is undeleted under another name is stopped.
+    fn judge_preview(&mut self, envelope: &Envelope, newest: &State) {
+        match &envelope.event {
+            Event::ReleaseCreated { env, manifest, .. } if self.places[env].is_preview => {
+                let production = format!("{}/prod", manifest.app);
+                let state = &self.state;
+                let mut routes =
+                    state.routes.values().filter(|route| state.env_label(route.env) == production);
+                if routes.any(|route| route.rules.login) {
+                    let mut sites = manifest.routes.iter().filter(|route| route.listen.is_none());
+                    assert!(sites.all(|route| route.login), "a preview is open: {envelope:?}");
+                    self.count(PREVIEW_OF_PRIVATE_SITE);
+                }
+            }
+            Event::Undelete(UndeleteEvent::EnvUndeleted { env, name, .. }) => {
+                let old = &self.state.envs[env];
+                let is_copy = old.name != *name && !old.releases.is_empty();
+                assert!(!is_copy || newest.envs[env].stopped.is_everything(), "a copy runs: {envelope:?}");
+            }
+            _ => {}
+        }
+    }
+
     /// An actor gets a ticket exactly where it has a role.
     pub fn check_ticket(&mut self, token: TokenId, env: EnvId, has_ticket: bool) {
         let profile = &self.profiles[&token];
@@ -177,6 +220,7 @@ impl Oracle {
                 self.judge(principal, &envelope, forge);
             }
             self.judge_start(&envelope);
+            self.judge_preview(&envelope, &newest);
             self.learn(&envelope);
             self.state.apply(&envelope);
             self.learn_authors(&envelope);
@@ -411,12 +455,7 @@ impl Oracle {
     /// Follows the changes of rights.
     fn learn(&mut self, envelope: &Envelope) {
         match &envelope.event {
-            Event::TokenRevoked { token } => {
-                self.revoked.insert(*token);
-                if let Some(profile) = self.profiles.get_mut(token) {
-                    profile.is_revoked = true;
-                }
-            }
+            Event::TokenRevoked { token } => self.end(*token),
             Event::RolesSet { holder: Actor::Token(token), roles } => {
                 if let Some(profile) = self.profiles.get_mut(token) {
                     profile.reads_payroll =

@@ -233,6 +233,7 @@ async fn connected_by_maria() -> (World, Member) {
     let made = session.create_token(api.id(), &request).await.expect("a token").result;
     let member = Member {
         name: "maria",
+        maker: name("maria"),
         token: made.token.expect("an id"),
         client: api.client(&made.secret.expect("a secret")),
     };

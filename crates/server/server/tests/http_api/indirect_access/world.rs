@@ -20,7 +20,7 @@ use holdfast_domain::{
 use holdfast_egress::Policy;
 use holdfast_server::Options;
 use holdfast_types::{
-    DurationMs, EnvId, TokenId,
+    DurationMs, EnvId, Name, TokenId,
     git::{PullRequest, PushState},
 };
 use serde_json::{Value, json};
@@ -36,6 +36,8 @@ const ROUNDS_MAX: usize = 30;
 pub struct Member {
     pub name: &'static str,
     pub token: TokenId,
+    /// The name of the user who has made it.
+    pub maker: Name,
     pub client: Client,
 }
 
@@ -84,8 +86,9 @@ impl World {
         self.history.push(line);
     }
 
-    /// Makes a token with the roles of a profile.
+    /// Makes a token with the roles of a profile, by a user who has nothing else to do.
     pub async fn hire(&mut self, profile: Profile) {
+        let (maker, makers_client) = self.new_maker().await;
         let (role, on) = match profile.reach {
             Reach::Cluster => (TokenRole::Owner, None),
             Reach::App(app) => (TokenRole::Developer, Some(format!("app:main/{app}"))),
@@ -100,7 +103,8 @@ impl World {
             expires_in: DurationMs::from_secs(7 * 86_400),
             ..token_request(role)
         };
-        let made = self.api.write(routes::TOKEN_CREATE, &[], &request).await.expect("a token").result;
+        let made = makers_client.write(routes::TOKEN_CREATE, &[], self.api.id(), &request).await;
+        let made = made.expect("a token").result;
         let token = made.token.expect("its id");
 
         if profile.reads_payroll {
@@ -112,6 +116,7 @@ impl World {
         self.members.push(Member {
             name: profile.name,
             token,
+            maker,
             client: self.api.client(&made.secret.expect("a secret")),
         });
         self.oracle.profiles.insert(token, profile);

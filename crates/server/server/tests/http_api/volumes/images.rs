@@ -45,7 +45,7 @@ async fn deploy_changes_one_pin_and_keeps_the_others() {
     assert_wording!("no process is named", refusal(deployed(deploy(IMAGE, None)).await).detail);
     assert_eq!(code(deployed(deploy(IMAGE, Some("wbe"))).await), Code::NoSuchProcess);
 
-    let query = RollbackQuery { target: Some("2".into()) };
+    let query = RollbackQuery { target: Some("2".into()), reopen: false };
     let plan = api.owner().read_with(routes::ROLLBACK_PLAN, SHOP_PROD, &query).await.expect("planned");
     assert_eq!((plan.release.number, plan.release.author.as_str()), (2, "owner"));
     assert!(plan.changes.iter().any(|it| it.path == "processes.web.image" && it.after.is_none()), "{plan:?}");
