@@ -23,7 +23,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("dump", &[]),
     ("domain", &["types"]),
     ("api", &["types"]),
-    ("dockerfile", &[]),
+    ("dockerfile", &["types"]),
     ("compose", &["types", "dockerfile"]),
     ("os", &["types"]),
     ("egress", &["types", "os"]),

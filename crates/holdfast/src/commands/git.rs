@@ -328,6 +328,14 @@ fn sentence(push: &PushRow) -> String {
 fn next_step(push: &PushRow) -> Option<String> {
     let pull = pull_number(push).map(|number| format!(" --pull-request {number}")).unwrap_or_default();
     match push.state {
+        PushState::Waiting
+            if push.why.as_ref().is_some_and(|why| why.contains(holdfast_api::git::LACKS_VALUES)) =>
+        {
+            Some(format!(
+                "set those values. Only to start without them: holdfast git approve {}",
+                push.commit.id
+            ))
+        }
         PushState::Waiting => Some(format!("holdfast git approve {}", push.commit.id)),
         PushState::Failed | PushState::Unknown => {
             Some(format!("push a correction, or try again with: holdfast git deploy{pull}"))

@@ -96,9 +96,9 @@ pub enum UsersVerb {
     Delete {
         /// The name of the user
         name: Name,
-        /// Keep this token working; the deleted user may still know its secret. Can be repeated
+        /// Keep the token with this name or id working; the deleted user may still know its secret. Can be repeated
         #[arg(long, value_name = "TOKEN")]
-        hand_over: Vec<IdArg<TokenId>>,
+        hand_over: Vec<String>,
         /// The user with whom the kept tokens end from now on. Default: you
         #[arg(long, value_name = "USER")]
         to: Option<Name>,
@@ -181,14 +181,10 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
 }
 
 /// The tokens that `--hand-over` names. Without that flag, a terminal is asked about each service token of the user.
-async fn tokens_to_keep(
-    context: &Context,
-    user: &Name,
-    named: Vec<IdArg<TokenId>>,
-) -> Result<Vec<TokenId>, Failure> {
+async fn tokens_to_keep(context: &Context, user: &Name, named: Vec<String>) -> Result<Vec<TokenId>, Failure> {
     let mut kept = Vec::new();
     for token in named {
-        kept.push(tokens_whoami::whole_id(context, token).await?);
+        kept.push(token_of(context, user, &token).await?);
     }
     if !kept.is_empty() || !prompt::has_terminal() {
         return Ok(kept);
@@ -208,4 +204,22 @@ async fn tokens_to_keep(
         }
     }
     Ok(kept)
+}
+
+/// The token with this id, or the only one with this name that ends with the user.
+async fn token_of(context: &Context, user: &Name, text: &str) -> Result<TokenId, Failure> {
+    if let Ok(id) = text.parse::<IdArg<TokenId>>() {
+        return tokens_whoami::whole_id(context, id).await;
+    }
+
+    let mut tokens = context.rows(routes::TOKENS, &[]).await?;
+    tokens.retain(|token| token.name.as_str() == text && token.ends_with(user, SystemClock.now()));
+    match tokens.as_slice() {
+        [token] => Ok(token.id),
+        _ => {
+            let problem =
+                format!("{user} has made {} valid tokens of that name; name one by its id", tokens.len());
+            Err(Failure::usage(problem, "holdfast tokens"))
+        }
+    }
 }

@@ -3,9 +3,12 @@
 use super::secrets::{self, ProcessArgs, SecretArgument};
 use crate::{args::declarations::Uses, context::Context, failure::Failure, output};
 use clap::Subcommand;
-use holdfast_api::{SecretText, SecretsRequest, VariableOptions, routes};
-use holdfast_types::SecretKey;
-use std::{collections::BTreeMap, path::PathBuf};
+use holdfast_api::{SecretText, SecretsRequest, VariableOptions, routes, shell::quoted};
+use holdfast_types::{SecretKey, passwords::has_password};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 #[derive(Debug, Subcommand)]
 pub enum VarsVerb {
@@ -18,7 +21,7 @@ pub enum VarsVerb {
         /// The variables, as in LOG_LEVEL=debug. Everyone who may read the environment sees their values
         #[arg(value_name = "NAME=VALUE", required_unless_present = "from")]
         pairs: Vec<SecretArgument>,
-        /// Read variables from a file with a NAME='value' per line, or from standard input for -
+        /// Read variables from a file with a NAME='value' per line, or from standard input for -. It must have no password
         #[arg(long, value_name = "FILE", conflicts_with = "pairs")]
         from: Option<PathBuf>,
         #[command(flatten)]
@@ -45,7 +48,7 @@ pub async fn run(context: &Context, verb: Option<VarsVerb>) -> Result<(), Failur
         }
         VarsVerb::Set { pairs, from, processes } => {
             let values = match from {
-                Some(path) => secrets::read_dotenv(&path)?,
+                Some(path) => values_in(&path)?,
                 None => values_of(pairs)?,
             };
             let options = VariableOptions {
@@ -60,6 +63,21 @@ pub async fn run(context: &Context, verb: Option<VarsVerb>) -> Result<(), Failur
             secrets::change(context, &env, request).await
         }
     }
+}
+
+/// The variables of a file that has no password. Nobody reads every line of such a file before importing it.
+fn values_in(path: &Path) -> Result<BTreeMap<SecretKey, SecretText>, Failure> {
+    let values = secrets::read_dotenv(path)?;
+    let passwords = values.iter().filter(|(name, value)| has_password(name.as_str(), value.reveal()));
+    let names: Vec<&str> = passwords.map(|(name, _)| name.as_str()).collect();
+    if names.is_empty() {
+        return Ok(values);
+    }
+
+    Err(Failure::usage(
+        format!("viewers see variables, and this file has passwords: {}; nothing was sent", names.join(", ")),
+        format!("holdfast secrets set --from {}", quoted(&path.to_string_lossy())),
+    ))
 }
 
 fn values_of(pairs: Vec<SecretArgument>) -> Result<BTreeMap<SecretKey, SecretText>, Failure> {

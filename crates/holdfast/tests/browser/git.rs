@@ -36,6 +36,7 @@ fn pushes_and_pull_requests_become_sites() {
     let browser = Browser::start(&Launcher::local());
     let shows = |url: &str, word: &str| {
         browser.go(&format!("{url}/?{word}"));
+        browser.wait_text(word);
         assert_eq!(browser.text("body"), word);
     };
     let site = format!("http://shop.localhost:{}", platform.http_port());

@@ -259,7 +259,7 @@ fn file_errors_include_location() {
         ("a.json", "{\n  \"a\": 1,\n  \"a\": 2\n}", "a.json:3:"),
         ("b.json", "{\"a b\": 1}", "letters"),
         ("c.yaml", "a: 1\nb: [1,\n", "c.yaml:"),
-        ("d.env", "A=1\nB\n", "d.env:2:1: missing ="),
+        ("d.env", "A=1\nB\n", "d.env:2:1: expected NAME=value"),
         ("e.json", r#"{"a": {"kind": "number", "value": "x"}}"#, "a: it is not a number"),
         ("f.txt", "", "--format"),
     ] {

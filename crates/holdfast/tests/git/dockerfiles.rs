@@ -29,6 +29,10 @@ fn dockerfile_for_docker_is_rewritten_or_refused_before_the_build() {
     let lines = ["page one", "started 9 with 1", "heredoc 9", "script 9 e", "has --network=none, but"];
     project.apply(STEPS, "--plan").success().stderr_has(&lines);
 
+    project.write("www/tls.key", "private");
+    let excluded = "true\nCOPY --exclude=*.key www /copy\nRUN echo copied /copy/*.key /copy/p*";
+    project.apply(excluded, "--plan").success().stderr_has(&["copied /copy/*.key /copy/page"]);
+
     let refused = project.apply("true\nCOPY --chmod=+x www /", "--plan");
     let refused =
         refused.fails(1, &["Dockerfile:6: Buildah 1.43 does not support --chmod=+x", "--chmod=755"]);

@@ -38,7 +38,7 @@ fn first_deploy_waits_for_the_values_of_its_env_file() {
         "{ build: ., env_file: .env, ports: ['8080:8080'], stop_grace_period: 100ms, mem_limit: 32m }";
     shop.write(
         "web/compose.yaml",
-        &format!("x-holdfast: {{ deploy: {{ stable: 100ms }} }}\nservices:\n  web: {service}\n"),
+        format!("x-holdfast: {{ deploy: {{ stable: 100ms }} }}\nservices:\n  web: {service}\n"),
     );
     let commit = shop.push("first");
 

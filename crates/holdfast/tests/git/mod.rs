@@ -100,7 +100,7 @@ impl Fixture {
         let rests = |push: &Value| {
             !["queued", "building", "built", "deploying"].iter().any(|it| push["state"] == *it)
         };
-        let newest = || Some(self.cli("git --json", "").json().ok()?["pushes"][0].take());
+        let newest = || Some(self.cli("git --json", "").json().ok()?["pushes"].get_mut(0)?.take());
         wait_for("the push", PUSH_TIMEOUT, || newest().filter(|it| it["commit"]["id"] == commit && rests(it)))
             .unwrap_or_else(|_| panic!("{commit} does not settle: {}", self.json("git")))
     }

@@ -38,13 +38,14 @@ fn reaches(from: Instance, process: &str) -> Vec<bool> {
 fn sandboxes_and_previews_reach_only_what_they_may() -> Outcome {
     let dir = large_tempdir();
     let mut hosts = Hosts::new(&program(), dir.path(), 2)?;
-    hosts.add_flags(0, &["--label", "host=0"]);
     hosts.add_flags(1, &["--roles", "agent", "--label", "host=1"]);
     hosts.start_all()?;
+    hosts.run(&["nodes", "label", "h0", "host=0"])?;
     let manifest = manifest(&build_busybox(&hosts.dir().join("image"))?);
     hosts.deploy(&manifest)?;
-    let [proxy, web, db] = ["proxy", "web", "db"].map(|name| Instance::of_process(&hosts, "prod", name));
-    let (proxy, web, db) = (proxy?, web?, db?);
+    let proxy = Instance::of_process(&hosts, "prod", "proxy")?;
+    let web = Instance::of_process(&hosts, "prod", "web")?;
+    let db = Instance::of_process(&hosts, "prod", "db")?;
 
     hosts.wait("web to reach the other host", || (reaches(web, "db") == [true; 4]).then_some(()))?;
     hosts.wait("db to reach the other host", || (reaches(db, "web") == [true; 4]).then_some(()))?;

@@ -33,7 +33,7 @@ fn guest_serves_and_is_isolated_like_a_container() -> Outcome {
     Ok(())
 }
 
-/// The task needs names and the network from its first instant.
+/// The task needs names and the network from its first instant, and keeps to its sandbox.
 fn deploy_with_task(fixture: &Fixture) {
     let web = in_microvm(&fixture.web());
     let peer = httpd("peer", "[::]");
@@ -46,9 +46,11 @@ fn deploy_with_task(fixture: &Fixture) {
         memory = '32Mi'
         when = 'deploy'
         depends_on = ['peer']
-        command = ['sh', '-c', '{is_guest} && wget -qO- http://peer:8080/index.html']"
+        sandbox = {{ read_only = true, capabilities = [] }}
+        command = ['sh', '-c', '{is_guest} && ! touch /file && grep -q CapBnd..0*$ /proc/self/status && wget -qO- http://peer:8080/index.html']"
     );
-    fixture.apply("shop", &manifest).success();
+    let applied = fixture.apply("shop", &manifest).success().combined();
+    assert!(applied.contains("sandbox.capabilities = []"), "{applied}");
     let runs = fixture.platform.json(&["tasks", "runs", "migrate"]);
     assert!(runs[0]["state"] == "succeeded" && runs[1].is_null(), "{runs}");
     let id = runs[0]["id"].as_str().expect("an id");

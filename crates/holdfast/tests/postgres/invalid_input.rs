@@ -26,7 +26,8 @@ fn rejects_unusable_databases_and_hides_the_password() {
     let foreign = verify_full(&fixture, "other.pem", &Authority::new().expect("an authority"));
 
     init_refused(&fixture, &owner.replace('@', "-wrong@")).stderr_has(&["password authentication failed"]);
-    init_refused(&fixture, &format!("{owner}&{foreign}")).stderr_has(&["does not trust the issuer"]);
+    init_refused(&fixture, &format!("{owner}&{foreign}"))
+        .stderr_has(&["invalid peer certificate: bad signature"]);
     let other_name = owner.replace(&primary.ip().to_string(), "127.0.0.1");
     init_refused(&fixture, &format!("{other_name}&{verified}")).stderr_has(&["not valid for name"]);
     fixture.primary.set("fsync", "off").expect("set");

@@ -27,7 +27,10 @@ fn rows(database: &Postgres) -> String {
 fn url_and_password_file(database: &Postgres, dir: &Path) -> (String, String) {
     let file = dir.join("password");
     fs::write(&file, Postgres::PASSWORD).expect("written");
-    (format!("postgres://holdfast@{}/holdfast", database.address()), file.display().to_string())
+    (
+        format!("postgres://holdfast@{}/holdfast?sslmode=disable", database.address()),
+        file.display().to_string(),
+    )
 }
 
 /// What the status says about the log. Which server leads differs between runs.

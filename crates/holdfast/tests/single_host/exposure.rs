@@ -6,7 +6,6 @@ use holdfast_testkit::{Cli, Platform, Receiver, Role, build_busybox, wait_for};
 use std::{collections::BTreeSet, fs, net::TcpListener, path::PathBuf, time::Duration};
 
 const MARK: &str = "MARKED";
-const PASSWORD: &str = "a-password-of-a-viewer";
 /// The pages of the console that are read. Each kind of page comes long before that.
 const PAGES_MAX: usize = 150;
 const ENV_FILE: &str =
@@ -18,7 +17,7 @@ x-holdfast: { deploy: { stable: 100ms }, config: { namespaces: [shop] } }
 services:
   web:
     image: IMAGE
-    entrypoint: [sh, -c, 'env; echo "$$0"; cat /run/secrets/token /run/config/shop/*; echo; echo printed all; exec httpd -f -p 8080']
+    entrypoint: [sh, -c, 'env; echo "$$0"; cat /run/secrets/token /run/config/shop/values.json; echo; echo printed all; exec httpd -f -p 8080']
     command: ['${DSN}']
     env_file: .env
     environment: { LITERAL_TOKEN: MARKED-7 }
@@ -27,13 +26,15 @@ services:
     mem_limit: 32m
     volumes: ['./app.ini:/etc/app.ini:ro']
     secrets: [token]
-    x-holdfast: { routes: [{ port: 8080, basic_auth: { user: team, password: '${SITE_PASSWORD}' } }] }
+    x-holdfast: { routes: [{ port: 8080, basic_auth: { user: team, secret: '${SITE_PASSWORD}' } }] }
 secrets: { token: { file: token.txt } }
 "#;
 
 struct Site {
     platform: Platform,
     project: PathBuf,
+    /// The id of a deploy that has changed each value.
+    deploy: String,
     /// All that was read, each with its source.
     seen: Vec<(String, String)>,
 }
@@ -74,8 +75,12 @@ impl Site {
         self.owner("apply --yes --verbose", "").success();
         fs::write(self.project.join(".env"), ENV_FILE.replace(MARK, "MARKED-new")).expect("written");
         self.owner("apply --plan --json", "").success();
-        self.owner("apply --yes", "").success();
+        let applied = self.owner("apply --yes --json", "").success().stdout;
+        let id = applied.split('"').find(|text| text.starts_with("dep_"));
+        id.expect("a deploy").clone_into(&mut self.deploy);
         self.owner("rollback --yes --app shop", "").success();
+        self.owner("vars set --from .env --app shop", "")
+            .fails(2, &["DB_PASSWORD", "secrets set --from .env"]);
 
         fs::write(self.project.join(".env"), "HASH=$2b$12$MARKEDx\nOPEN='MARKED-11\n").expect("written");
         self.owner("apply --plan", "").fails(2, &[".env:2"]);
@@ -89,7 +94,7 @@ impl Site {
             (logs.matches("printed all").count() == 3).then_some(logs)
         });
         let all = all.expect("three instances have printed");
-        for number in [1, 2, 3, 4, 7, 9, 10] {
+        for number in [1, 2, 3, 4, 7, 10, 12] {
             assert!(all.contains(&format!("{MARK}-{number}")), "the owner lacks {number}: {all}");
         }
 
@@ -101,10 +106,9 @@ impl Site {
 
     /// Sends each reading operation whose path can be filled in. Returns how many have succeeded.
     fn read_api(&mut self, flags: &[&str]) -> usize {
-        let deploys = self.platform.json(&["deploys", "--app", "shop"]);
-        let deploy = deploys[1]["id"].as_str().expect("the second deploy");
+        let deploy = self.deploy.clone();
         let values =
-            [("org", "main"), ("app", "shop"), ("env", "prod"), ("deploy", deploy), ("namespace", "shop")];
+            [("org", "main"), ("app", "shop"), ("env", "prod"), ("deploy", &deploy), ("namespace", "shop")];
 
         let mut answered = 0;
         for operation in routes::ALL.iter().filter(|operation| operation.method == "GET") {
@@ -120,9 +124,9 @@ impl Site {
     }
 
     /// Follows the links of the console, and returns the paths that it has read.
-    fn read_console(&mut self, flags: &[&str]) -> BTreeSet<String> {
+    fn read_console(&mut self, start: &str, flags: &[&str]) -> BTreeSet<String> {
         let mut read = BTreeSet::new();
-        let mut pending = std::collections::VecDeque::from(["/".to_owned()]);
+        let mut pending = std::collections::VecDeque::from([start.to_owned()]);
         while let Some(path) = pending.pop_front().filter(|_| read.len() < PAGES_MAX) {
             if !read.insert(path.clone()) {
                 continue;
@@ -155,27 +159,27 @@ fn viewers_and_strangers_find_no_marked_value() {
     platform.serve_with(&["--webhook-allow", "127.0.0.0/8"]);
     platform.start().expect("it starts");
     let receiver = Receiver::start(TcpListener::bind("127.0.0.1:0").expect("a port")).expect("a receiver");
-    let mut site = Site { platform, project, seen: Vec::new() };
+    let mut site = Site { platform, project, deploy: String::new(), seen: Vec::new() };
     site.plant(&receiver);
 
     let viewer = site.platform.create_token("colleague", "viewer", &[]);
     site.read_logs(&viewer);
-    for command in
-        ["status", "explain", "ps --all", "releases", "deploys", "vars", "secrets list", "routes", "doctor"]
-    {
-        site.with_token(&viewer, &format!("{command} --app shop --json"));
+    for command in ["status", "explain", "ps --all", "releases", "vars", "secrets list"] {
+        site.with_token(&viewer, &format!("{command} --app shop --json")).success();
     }
+    site.with_token(&viewer, "routes --json").success();
+    site.with_token(&viewer, "doctor --json");
     site.with_token(&viewer, "events --json --limit 500").stdout_has(&["release.created"]);
     assert!(site.read_api(&["-H", &format!("Authorization: Bearer {viewer}")]) > 30);
     assert!(site.read_api(&[]) < 10);
 
-    site.platform.run_with_input(&["users", "create", "ann", "--role", "viewer"], PASSWORD);
     let jar = dir.path().join("cookies").display().to_string();
-    let login = format!(r#"{{"name":"ann","password":"{PASSWORD}"}}"#);
-    site.curl(&format!("{}{}", site.platform.url(), routes::LOGIN.path()), &["-c", &jar, "--json", &login]);
-    let pages = site.read_console(&["-b", &jar]);
+    let form = ["-c", &jar, "-H", "Sec-Fetch-Site: same-origin", "-d", &format!("token={viewer}")];
+    let login = site.curl(&format!("{}/login", site.platform.url()), &form);
+    let start = login.lines().find_map(|line| line.strip_prefix("location: ")).expect(&login);
+    let pages = site.read_console(start, &["-b", &jar]);
     assert!(pages.iter().any(|path| path.contains("settings")), "{pages:?}");
-    site.read_console(&[]);
+    site.read_console(start, &[]);
 
     for role in [Role::Server, Role::Agent, Role::Edge] {
         site.curl(&format!("http://{}/metrics", site.platform.metrics_address(role)), &[]);

@@ -15,6 +15,9 @@ use std::collections::BTreeSet;
 
 pub use holdfast_types::git::VALUES_OF_PREVIEWS;
 
+/// The words in the reason of a push that waits for the values of an `env_file`.
+pub const LACKS_VALUES: &str = "would start without the values of";
+
 /// Connects an environment to a branch, or changes its connection. What is absent stays as it is for the same URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]

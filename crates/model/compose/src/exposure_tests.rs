@@ -68,6 +68,30 @@ fn preview_gets_settings_and_passwords_of_its_own() {
 }
 
 #[test]
+fn no_form_of_an_address_takes_a_credential_to_a_preview() {
+    let env = "DB_PASSWORD=MARKER/db+1\nSPRING=jdbc:postgresql://db:5432/shop?user=shop&password=${DB_PASSWORD}\n\
+        ENCODED=postgres://shop:MARKER%2Fdb%2B1@db/shop_2024_production\nLIBPQ='host=db password=MARKER/db+1 dbname=shop'\n\
+        DOTNET=Server=db,5432;Password=${DB_PASSWORD};\nINFLUX=http://db:8086/write?token=MARKER-t\n\
+        HOOK=http://db/hook/MARKER-3f1c2a9e-77aa\nFAR=host=far password=MARKER-far\n\
+        MAIL_USER=MARKER-3f1c2a9e-4b1e\nADMIN_CODE=MARKER\nLOG_LEVEL=warning\nVITE_MAPS_KEY=AIza1b2c3d4e5f6g7h8";
+    let stack = "services:\n  web: { image: a, env_file: .env }\n  db: { image: b }\n";
+    let files = [("compose.yaml", stack), (".env", env)];
+    let translation = run_for(preview(&[]), &files, &[], Deployed::default()).expect("valid");
+
+    let wanted = [
+        "!MARKER",
+        "shop?user=shop&password=${secrets.DB_PASSWORD}",
+        "postgres://shop:${secrets.DB_PASSWORD}@db/shop_2024_production",
+        "host=db password=${secrets.DB_PASSWORD} dbname=shop",
+        "Server=db,5432;Password=${secrets.DB_PASSWORD};",
+        "LOG_LEVEL = \"warning\"",
+        "AIza1b2c3d4e5f6g7h8",
+        "It lacks ADMIN_CODE, FAR, MAIL_USER.",
+    ];
+    check(&format!("{}{:?}{:?}", translation.text, translation.notes, translation.secrets), &wanted);
+}
+
+#[test]
 fn preview_gets_the_secrets_that_are_named() {
     let wanted =
         ["MARKER-sentry", "MARKER-stripe", "!MARKER-db", "!MARKER-far", "--dsn=${secrets.SENTRY_DSN}"];

@@ -13,6 +13,7 @@
 //! - A published port gets a route only if [`Input::publish`] has it, or the environment has that route already.
 //!   A route under `x-holdfast` is declared like one of a manifest, and needs no such agreement.
 
+mod addresses;
 mod bound_volumes;
 mod build_keys;
 mod choice;

@@ -4,25 +4,31 @@
 //! |---|---|
 //! | one that the user has named | that value |
 //! | a password | a random one; equal passwords stay equal, so that its services still let each other in |
-//! | the address of one of its own services | that address, with the random password |
-//! | a short setting, or a name | that value |
+//! | the address of one of its own services | that address, with random values for its passwords and keys |
+//! | a switch, a path, a very short value, or one whose variable is named like a setting | that value |
 //! | any other | nothing, unless the file is in the commit and the value has no password |
 //!
 //! Images, ports and the like reach no program, and are taken as they are.
 
 use crate::{
     Purpose, Translator,
+    addresses::{self, Credential, Kind},
     passwords::{can_be_password, has_word, is_password_name, map_literals, reference, secret_name},
     yaml::{At, Node},
 };
 use holdfast_types::{
     env_file::{self, Quoting},
-    passwords::{is_distinct, password_in_url},
+    passwords::{is_distinct, is_public_name, is_random},
 };
+use percent_encoding::percent_decode_str;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A variable whose name ends in one of these holds a name or a setting, unless its value looks like an address.
-const NAME_ENDINGS: &str = "USER USERNAME DB DATABASE NAME TZ TIMEZONE LANG LANGUAGE LOCALE";
+/// A variable whose name ends in one of these holds a name or a setting, unless its value looks like an address or a key.
+const SETTING_ENDINGS: &str = "USER USERNAME DB DATABASE SCHEMA NAME TZ TIMEZONE LANG LANGUAGE LOCALE ENV ENVIRONMENT MODE \
+    LEVEL PORT DRIVER CONNECTION ENGINE BACKEND ADAPTER DIALECT TYPE FORMAT ENCODING CHARSET SIZE TIMEOUT TTL LIFETIME MAX MIN \
+    LIMIT COUNT WORKERS THREADS VERSION TAG REGION UID GID PUID PGID CHANNEL STORE PROFILE PROFILES ACTIVE MODULE OPTS";
+/// A shorter value is no credential, whatever its variable is called. A PIN has four digits.
+const CREDENTIAL_BYTES_MIN: usize = 4;
 
 /// The state of those decisions.
 #[derive(Default)]
@@ -70,7 +76,8 @@ impl Translator<'_> {
         }
 
         if has_named_env_files {
-            let files = scout.variables.from_files.iter();
+            let is_named = |node: &Node| self.input.env_files.iter().any(|file| *file.name == *node.at.file);
+            let files = scout.variables.from_files.iter().filter(|(_, node)| is_named(node));
             self.preview.given =
                 files.filter_map(|(name, node)| Some((name.clone(), node.text()?.to_owned()))).collect();
         }
@@ -92,13 +99,11 @@ impl Translator<'_> {
             return Some(self.password_for_preview(name, value));
         }
 
-        let password = password_in_url(&value);
-        if host_of(&value).is_some_and(|host| self.preview.own_hosts.contains(&host)) {
-            let Some(range) = password else { return Some(value) };
-            let own = self.password_for_preview(&format!("{name}_PASSWORD"), value[range.clone()].to_owned());
-            return Some([&value[..range.start], &own, &value[range.end..]].concat());
+        if addresses::host_of(&value).is_some_and(|host| self.preview.own_hosts.contains(&host)) {
+            return Some(self.address_for_preview(name, &value));
         }
-        if password.is_none() && (self.input.folder.is_commit() || is_setting(name, &value)) {
+        let is_known = self.input.folder.is_commit() || is_setting(name, &value);
+        if is_known && addresses::credentials(&value).iter().all(|found| found.kind == Kind::Random) {
             return Some(self.with_preview_passwords(&value));
         }
 
@@ -109,6 +114,24 @@ impl Translator<'_> {
         }
         self.preview.lacking.insert(name.to_owned());
         None
+    }
+
+    /// The address of one of the project's services, with the preview's own credentials.
+    fn address_for_preview(&mut self, name: &str, address: &str) -> String {
+        let mut own_address = String::new();
+        let mut end = 0;
+        for Credential { range, kind } in addresses::credentials(address) {
+            let written = &address[range.clone()];
+            let decoded = percent_decode_str(written).decode_utf8_lossy();
+            let is_encoded = kind == Kind::Password && self.variables.has_value(&decoded);
+            let password = if is_encoded { &decoded } else { written };
+
+            let own = self.password_for_preview(&format!("{name}_PASSWORD"), password.to_owned());
+            own_address += &address[end..range.start];
+            own_address += if own == password { written } else { &own };
+            end = range.end;
+        }
+        self.with_preview_passwords(&(own_address + &address[end..]))
     }
 
     /// The reference to the secret with this content, which comes from a file of the project. A preview gets a random one.
@@ -163,7 +186,8 @@ impl Translator<'_> {
         // The preview's key has the form of the original, as far as programs are known to insist on one.
         let prefix = if password.starts_with("base64:") { "base64:" } else { "" };
         let format = match password.len() - prefix.len() {
-            44 if password.ends_with('=') => Some("base64_32"),
+            // A password may be in a URL, where the signs of Base64 have a meaning.
+            44 if password.ends_with('=') && !name.contains("PASS") => Some("base64_32"),
             32 => Some("hex32"),
             128 => Some("hex128"),
             _ => None,
@@ -199,11 +223,15 @@ impl Translator<'_> {
         let random: Vec<&str> =
             self.secrets.generated.keys().map(|name| name.as_str()).filter(is_replaced).collect();
         let lacking: Vec<&str> = self.preview.lacking.iter().map(String::as_str).collect();
-        if random.is_empty() && lacking.is_empty() {
+        if random.is_empty() && lacking.is_empty() && self.preview.given.is_empty() {
             return;
         }
 
-        let mut text = "a preview takes no secrets from the project's files".to_owned();
+        let mut text = "a preview takes no secrets from the project's files of variables".to_owned();
+        if !self.preview.given.is_empty() {
+            let files: Vec<&str> = self.input.env_files.iter().map(|file| file.name.as_str()).collect();
+            text += &format!(", except all of {}, which you have named", files.join(" and "));
+        }
         if !random.is_empty() {
             text += &format!(". It has random values for {}", random.join(", "));
         }
@@ -224,19 +252,11 @@ impl Translator<'_> {
 
 /// Whether a value is too plain to be a credential or an address.
 fn is_setting(name: &str, value: &str) -> bool {
-    let is_number = value.len() <= 12 && value.bytes().all(|byte| byte.is_ascii_digit());
-    let is_name = name.rsplit('_').next().is_some_and(|last| has_word(NAME_ENDINGS, last))
-        && !name.contains("HOST")
-        && !value.contains([':', '@']);
-    !is_distinct(value) || !can_be_password(value) || is_number || is_name
-}
+    if value.len() < CREDENTIAL_BYTES_MIN || !can_be_password(value) {
+        return true;
+    }
 
-/// The host in a URL, in `host:port` or in Go's `user@tcp(host)`, in lower case.
-fn host_of(value: &str) -> Option<String> {
-    let rest = value.split_once("://").map_or(value, |(_, rest)| rest);
-    let authority = rest.split(['/', '?']).next()?;
-    let address = authority.rsplit('@').next()?.trim_start_matches("tcp(").trim_end_matches(')');
-
-    let (host, port) = address.split_once(':').unwrap_or((address, ""));
-    port.bytes().all(|byte| byte.is_ascii_digit()).then(|| host.to_lowercase())
+    let is_address = name.contains("HOST") || value.contains([':', '@']);
+    let is_named_so = name.rsplit('_').next().is_some_and(|last| has_word(SETTING_ENDINGS, last));
+    !is_address && (is_public_name(name) || (is_named_so && !is_random(value)))
 }

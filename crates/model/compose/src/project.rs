@@ -64,11 +64,13 @@ impl Translator<'_> {
 
     fn load_variables(&mut self) {
         let input = self.input;
+        // The files that are named for a preview add to what it takes of `.env`.
+        let is_added = matches!(input.purpose, crate::Purpose::Preview { has_named_env_files: true, .. });
+        if input.env_files.is_empty() || is_added {
+            self.read_dot_env(&input.directory);
+        }
         for file in &input.env_files {
             self.read_variables(&file.text, &At::new(&file.name, ""), Quoting::Compose);
-        }
-        if input.env_files.is_empty() {
-            self.read_dot_env(&input.directory);
         }
         for name in ["COMPOSE_ENV_FILES", "COMPOSE_DISABLE_ENV_FILE"] {
             if let Some(at) = self.variables.from_files.get(name).map(|node| node.at.clone()) {

@@ -28,6 +28,13 @@ pub(crate) struct Variables {
     pub names_from_shell: BTreeSet<String>,
 }
 
+impl Variables {
+    /// Whether a variable of the project's files has this value.
+    pub fn has_value(&self, value: &str) -> bool {
+        self.from_files.values().any(|node| node.text() == Some(value))
+    }
+}
+
 /// Where a value goes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Use {

@@ -18,7 +18,8 @@ pub(super) const MANY_PAGES: &str = "/200.html =404";
 pub(super) const BASE_CONFIG: &str = ".holdfast-base.conf";
 
 /// The endings of keys, and of databases and their dumps.
-const PRIVATE_ENDINGS: &str = "key|pem|p12|pfx|ppk|jks|keystore|kdbx|sql|dump|pgdump|sqlite3?|db|rdb|bak";
+const PRIVATE_ENDINGS: &str =
+    "key|pem|p12|pfx|ppk|jks|keystore|kdbx|sql|dump|pgdump|sqlite3?|db|rdb|bak|tfstate";
 /// The start of the instruction that copies the site.
 const COPY_SITE: &str = "COPY --chown=nginx:nginx ";
 
@@ -131,6 +132,7 @@ http {{
     location ~ /\.(?!well-known/) {{ return 404; }}
     location ~* ^/(Dockerfile|Procfile)$|/(holdfast|fly|netlify)\.toml$|/render\.ya?ml$ {{ return 404; }}
     location ~* \.env$|/id_(rsa|dsa|ecdsa|ed25519)$ {{ return 404; }}
+    location ~* /(credentials|service.?account[^/]*)\.json$|/backup[^/]*\.(tar|tar\.[a-z0-9]+|tgz|zip)$ {{ return 404; }}
     location ~* ^(?!/\.well-known/).*\.({PRIVATE_ENDINGS})(\.(gz|bz2|xz|zst|zip))?$ {{ return 404; }}
     location ~ \.(html|css|m?js|json|map|wasm|ico|png|jpe?g|svg|webp|woff2|txt|xml)$ {{ try_files $uri =404; }}
     location / {{ try_files $uri $uri.html $uri/ {fallback}; }}

@@ -9,8 +9,9 @@
 
 use crate::{
     credential_origins::{check_token_grant, revoke_unsafe_credentials},
-    decide::{Command, Context, Decision, Rejection, at_most, check_user_unchanged, done, missing},
+    decide::{Command, Context, Decision, Rejection, applied, at_most, check_user_unchanged, done, missing},
     event::{Actor, Event, Role, Roles, Subject},
+    short_list::listed,
     state::{Holder, Person, State, WRITERS},
 };
 use holdfast_types::{
@@ -97,10 +98,26 @@ pub(crate) fn decide(
                 _ => return Err(missing("the user or token")),
             };
             decision.events.push(Event::RolesSet { holder, roles: roles.clone() });
-            crate::tokens::name_rights(state, &mut decision, context);
+            name_rights(state, &mut decision, context);
             Ok(decision)
         }
         AccessCommand::Grant { holder, role, on } => grant(state, *holder, *role, on, context),
+    }
+}
+
+/// Lets the summary of a decision that creates a token say what that token may do.
+pub(crate) fn name_rights(state: &State, decision: &mut Decision, context: &Context) {
+    let Some(id) = decision.done.token else { return };
+    let after = applied(state, &decision.events, context);
+    let Some(token) = after.tokens.get(&id) else { return };
+    let roles = after.roles_of(Actor::Token(id)).map(|(scope, role)| format!("{role} on {scope}"));
+    let Some(roles) = listed(roles) else { return };
+
+    decision.done.summary = format!("created token {id} ({}): {roles}", token.name);
+    if let Some(Holder::Service(scopes)) = &token.holder
+        && let Some(scopes) = listed(scopes.iter().map(ToString::to_string))
+    {
+        decision.done.summary += &format!("; with the scopes {scopes}");
     }
 }
 

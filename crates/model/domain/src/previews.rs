@@ -85,15 +85,13 @@ pub enum PreviewRefusal {
          a login or a password"
     )]
     Open(String),
-    #[error("a preview stays as closed as its original, so a rollback cannot open it; leave out --reopen")]
-    Reopened,
 }
 
 impl PreviewRefusal {
     /// The problem code on the wire.
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::Permanent(_) | Self::Adopted(_) | Self::Open(_) | Self::Reopened => "conflict",
+            Self::Permanent(_) | Self::Adopted(_) | Self::Open(_) => "conflict",
             Self::Reserved | Self::Lifetime(_) => "invalid_request",
             Self::NotPreview(_)
             | Self::Admitted(_)

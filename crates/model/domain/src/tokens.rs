@@ -1,10 +1,9 @@
 //! Tokens: bearer credentials of users, programs, nodes and servers that join.
 
 use crate::{
-    decide::{Context, Decision, Rejection, applied, at_most, done, missing},
+    decide::{Context, Decision, Rejection, at_most, done, missing},
     event::{Actor, Envelope, Event, Role, Roles},
-    orgs_and_roles::{Granted, check_keeps_an_owner, check_role, find_user},
-    short_list::listed,
+    orgs_and_roles::{Granted, check_keeps_an_owner, check_role, find_user, name_rights},
     state::{Holder, Origin, State},
 };
 use holdfast_types::{DurationMs, EnvId, Name, NodeId, OrgId, PersonId, Timestamp, TokenId};
@@ -61,22 +60,6 @@ pub(crate) fn decide(
     };
     name_rights(state, &mut decision, context);
     Ok(decision)
-}
-
-/// Lets the summary of a decision that creates a token say what that token may do.
-pub(crate) fn name_rights(state: &State, decision: &mut Decision, context: &Context) {
-    let Some(id) = decision.done.token else { return };
-    let after = applied(state, &decision.events, context);
-    let Some(token) = after.tokens.get(&id) else { return };
-    let roles = after.roles_of(Actor::Token(id)).map(|(scope, role)| format!("{role} on {scope}"));
-    let Some(roles) = listed(roles) else { return };
-
-    decision.done.summary = format!("created token {id} ({}): {roles}", token.name);
-    if let Some(Holder::Service(scopes)) = &token.holder
-        && let Some(scopes) = listed(scopes.iter().map(ToString::to_string))
-    {
-        decision.done.summary += &format!("; with the scopes {scopes}");
-    }
 }
 
 /// Rejects an org that does not exist or has too many tokens.

@@ -242,7 +242,9 @@ pub(crate) async fn plan(
     warnings.extend(manifest_diff::warnings(&state, env, &manifest, &images));
     let observed = http.core.heartbeats().snapshot();
     warnings.extend(volumes::warnings::of_apply(&state, &observed, env_id, &manifest, &images, &adoptions));
-    warnings.extend(volumes::warnings::of_missing_store(&state, org, env_id, &manifest));
+    if request.expires.is_none() && !env_id.is_some_and(|env| state.is_preview(env)) {
+        warnings.extend(volumes::warnings::of_missing_store(&state, org, env_id, &manifest));
+    }
     warnings.extend(volumes::hidden_files::of_apply(http, caller, org, env_id, &manifest, &images).await);
     warnings.extend(volumes::store_check::of_apply(http, &state, org, &request).await);
     warnings.extend(microvms::warnings(&state, &observed, (org, &request.env, env_id), &manifest));

@@ -3,7 +3,10 @@
 //! Invariants: an agent learns of a command only after it is in the audit journal; a grant is fetched once, by the node of
 //! its instance, while its client waits; a session ends with the credential of either end; nothing of it is stored.
 
-use crate::{instance_state::state_to_api, logs::AGENT_REQUEST_TIMEOUT, remote_agents};
+use crate::{
+    instance_state::state_to_api,
+    remote_agents::{self, AGENT_REQUEST_TIMEOUT},
+};
 use axum::{
     extract::{self, FromRequestParts as _},
     http::{HeaderValue, StatusCode, header, request::Parts},

@@ -13,19 +13,12 @@ use futures_util::{
 use holdfast_api::{Code, LogFilter, LogLine, LogSelect, LogsAsk, Problem, log_lines};
 use holdfast_domain::State;
 use holdfast_server_http::{Caller, Http, Result, instance_access, refused};
-use holdfast_types::{
-    EnvId, OrgId, ValueKind,
-    manifest::HIDDEN_VALUE,
-    passwords::{is_distinct, is_password_name, password_in_url},
-    secret_reference,
-};
+use holdfast_types::{EnvId, OrgId, ValueKind, manifest::HIDDEN_VALUE, passwords::secret_texts};
 use std::{
     collections::{BTreeSet, VecDeque},
     convert::Infallible,
 };
 
-/// A shorter password is in ordinary words too often.
-const PASSWORD_BYTES_MIN: usize = 4;
 /// The text of the matching lines that a search holds back until its log has ended.
 const FOUND_BYTES_MAX: usize = 8 << 20;
 /// The lines in one piece of an answer.
@@ -148,32 +141,4 @@ async fn values_of(http: &Http, state: &State, org: OrgId, env: EnvId) -> Result
         values.push((key.to_string(), text));
     }
     Ok(values)
-}
-
-/// The texts to hide for one value: itself and its lines if they are long or known as a password, and the password in it.
-fn secret_texts(name: &str, value: &str) -> Vec<String> {
-    let mut passwords = Vec::from_iter(password_in_url(value).map(|range| &value[range]));
-    if is_password_name(name) {
-        passwords.push(value.trim());
-    }
-    passwords.retain(|password| password.len() >= PASSWORD_BYTES_MIN);
-
-    let long_texts = value.lines().chain([value]).map(str::trim).filter(|text| is_distinct(text));
-    passwords.into_iter().chain(long_texts).flat_map(secret_reference::encodings).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_passwords_and_long_values_are_hidden() {
-        assert!(secret_texts("APP_ENV", "production").is_empty());
-        assert!(secret_texts("DB_PASSWORD", "hunter").contains(&"hunter".to_owned()));
-
-        let texts = secret_texts("DATABASE_URL", "postgres://shop:p@ss1@db/shop");
-        for wanted in ["postgres://shop:p@ss1@db/shop", "p@ss1", "p%40ss1"] {
-            assert!(texts.contains(&wanted.to_owned()), "{wanted}: {texts:?}");
-        }
-    }
 }

@@ -14,7 +14,10 @@
 //! Invariants: a node answers only its own asks; an ask and its upload end when the client disconnects; logs are not stored
 //! here; only nodes that have had an instance of an environment are asked for its logs.
 
-use crate::{log_redaction::Redaction, remote_agents};
+use crate::{
+    log_redaction::Redaction,
+    remote_agents::{self, AGENT_REQUEST_TIMEOUT},
+};
 use axum::{
     Json,
     extract::{self, Request},
@@ -36,14 +39,12 @@ use holdfast_server_http::{
     StreamPermit, agent_relay::AgentRequest, layers::forwarding, lookup::EnvironmentRef, missing, refused,
     streams, submission::would_be_refused,
 };
-use holdfast_types::{ByteSize, DurationMs, EnvId, EventId, InstanceId, Name, NodeId, OrgId, limits};
+use holdfast_types::{ByteSize, EnvId, EventId, InstanceId, Name, NodeId, OrgId, limits};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// The list of logs that one node answers with.
 const LOG_LIST_BYTES: ByteSize = ByteSize::from_mib(4);
-/// How long a reader of a log waits for the instance's agent to answer.
-pub(crate) const AGENT_REQUEST_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// The default number of lines that are sent first.
 const TAIL: u32 = 100;
 

@@ -7,8 +7,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use holdfast_api::{Code, Problem};
 use holdfast_server_http::{Http, RawRequest, audit_attempt::Attempt, layers::forwarding, refused};
-use holdfast_types::{NodeId, limits};
+use holdfast_types::{DurationMs, NodeId, limits};
 
+/// How long a server waits for an agent to answer.
+pub(crate) const AGENT_REQUEST_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// The header with the number of an ask that one server has another pass on.
 pub(crate) const ASK: &str = "holdfast-ask";
 /// Why an ask of a server that announces no address was not passed on.

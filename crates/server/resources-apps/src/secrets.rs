@@ -796,7 +796,8 @@ pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> 
     let bundle = state.secrets.bundles.get(&env.id);
     let value = bundle.and_then(|bundle| bundle.current()?.values.get(&name));
     let (Some(bundle), Some(value)) = (bundle, value) else {
-        return Err(missing(format_args!("secret {name} of {label}")));
+        let hint = format!("holdfast secrets set {name}");
+        return Err(missing(format_args!("secret {name} of {label}")).with_hint(hint));
     };
 
     let key = unwrap_data_key(http, env.id, &bundle.key).await?;

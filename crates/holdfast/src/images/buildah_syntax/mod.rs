@@ -7,6 +7,7 @@
 mod step;
 
 mod chmod;
+mod exclude;
 #[cfg(feature = "roles")]
 mod image_ids;
 mod mounts;
@@ -146,9 +147,9 @@ fn adapt_flag(
         ("--security" | "--device", _) => {
             step.refuse(flag, "remove the flag, because no step gets privileges or devices", None);
         }
-        ("--exclude", pattern) if !pattern.starts_with("**/") && !copies_only_the_root(step.original) => {
-            let replacement = "begin the pattern with **/, or name the files in .dockerignore";
-            step.refuse("--exclude below a folder", replacement, None);
+        ("--exclude", _) => {
+            let further = exclude::below_sources(step, value);
+            step.flags.extend(further);
         }
         ("--keep-git-dir", _) => step.refuse(flag, "fetch the repository with RUN git clone", None),
         ("--unpack", _) => {
@@ -161,11 +162,6 @@ fn adapt_flag(
         step.refuse(name, newer.replacement, Some(Version::minor(newer.since)));
     }
     Some(flag.to_owned())
-}
-
-/// Buildah matches the patterns of `--exclude` below the root of the context or stage, and Docker below each source.
-fn copies_only_the_root(instruction: &Instruction) -> bool {
-    instruction.arguments.iter().rev().skip(1).all(|source| matches!(source.as_str(), "." | "./" | "/"))
 }
 
 fn adapt_arguments(step: &mut Step<'_>, stages: &BuiltStages) {

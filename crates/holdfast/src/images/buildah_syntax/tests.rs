@@ -42,6 +42,12 @@ fn equivalents_are_written() {
         ("RUN --mount=type=secret,dst=/a/key a", "RUN --mount=type=secret,dst=/a/key,id=key a"),
         ("RUN --security=sandbox --network=none a", "RUN a"),
         (
+            "COPY --exclude=*.key ./a/ b /c/",
+            "COPY --exclude=a/*.key --exclude=b/*.key --exclude=*.key ./a/ b /c/",
+        ),
+        ("COPY --from=s --exclude=!x /a /", "COPY --from=s --exclude=!a/x --exclude=!x /a /"),
+        ("COPY --exclude=x --exclude=**/y . /", "COPY --exclude=x --exclude=**/y . /"),
+        (
             "FROM a AS Base\nFROM base\nCOPY --from=BASE / /",
             "FROM a AS Base\nFROM Base\nCOPY --from=Base / /",
         ),
@@ -82,6 +88,9 @@ fn refusal_names_the_line_and_a_replacement() {
     for step in [
         "COPY --chmod=+x start private /",
         "COPY --chmod=+x . /",
+        "COPY --exclude=x a* /",
+        "COPY --exclude=x a a/b /",
+        "COPY --exclude=test* tests /",
         "COPY --chmod=+x ../../../../bin/sh /",
         "COPY --from=a --chmod=+x start /",
         "RUN --security=insecure a",

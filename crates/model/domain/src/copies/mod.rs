@@ -10,7 +10,6 @@ mod later_closing;
 mod preview_routes;
 
 pub(crate) use later_closing::close_previews;
-pub(crate) use preview_routes::check_restore;
 
 use crate::{decide::Rejection, state::State};
 use holdfast_types::{

@@ -51,15 +51,17 @@ pub(super) fn close(
     Ok((manifest.routes != declared).then(|| note(label, manifest, has_copied_data)))
 }
 
-/// Refuses to restore the data of another environment into a preview that is open to everyone.
-pub(crate) fn check_restore(state: &State, restore: &Restore) -> Result<(), Rejection> {
-    let source = restore.of.and_then(|id| state.volumes.get(id));
-    let is_foreign = source.is_some_and(|volume| volume.env != restore.env)
-        || matches!(restore.from, Source::Repository { .. });
-    if is_foreign && state.is_preview(restore.env) && is_open(state, restore.env) {
-        return Err(PreviewRefusal::Open(state.env_label(restore.env)).into());
+impl State {
+    /// Refuses to restore the data of another environment into a preview that is open to everyone.
+    pub(crate) fn check_restore_into_preview(&self, restore: &Restore) -> Result<(), Rejection> {
+        let source = restore.of.and_then(|id| self.volumes.get(id));
+        let is_foreign = source.is_some_and(|volume| volume.env != restore.env)
+            || matches!(restore.from, Source::Repository { .. });
+        if is_foreign && self.is_preview(restore.env) && is_open(self, restore.env) {
+            return Err(PreviewRefusal::Open(self.env_label(restore.env)).into());
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 fn is_open(state: &State, env: EnvId) -> bool {

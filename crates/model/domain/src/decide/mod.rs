@@ -219,7 +219,7 @@ pub(crate) fn check_user_unchanged(person: &Person, context: &Context) -> Result
 pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Decision, Rejection> {
     let mut decision = dispatch(state, command, context)?;
     crate::volumes::databases::complete(state, &mut decision, context)?;
-    crate::ended_rights::end_roles_on_apps(state, &mut decision, context);
+    crate::undelete::end_roles_on_apps(state, &mut decision, context);
     if !raises_format(command) {
         state.require_features_of(&decision.events)?;
     }

@@ -13,7 +13,6 @@ use crate::{
     event::{Actor, DeployKind, Event},
     microvms,
     placement::spare_host::{self, Demand},
-    previews::PreviewRefusal,
     quotas::shares::Tenant,
     requests::Done,
     routes::{
@@ -384,7 +383,11 @@ fn rollback(
     let reopens =
         restrictions == Restrictions::Remove && state.with_kept_restrictions(id, manifest) != **manifest;
     if reopens && state.is_preview(id) {
-        return Err(PreviewRefusal::Reopened.into());
+        return Err(conflict(
+            state.env_label(id),
+            "a preview",
+            "be opened by a rollback; leave out --reopen",
+        ));
     }
 
     let no_change_summary = match rolling {

@@ -15,9 +15,11 @@
 
 mod bring_back;
 mod keep;
+mod left_roles;
 mod limits;
 mod state;
 
+pub(crate) use left_roles::end_roles_on_apps;
 pub use limits::{KEPT_MAX, KEPT_PER_APP_MAX, check_limits};
 pub use state::{Kept, KeptEnv};
 

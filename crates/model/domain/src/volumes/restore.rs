@@ -110,7 +110,7 @@ impl Restore {
     pub fn plan(&self, state: &State, rooms: &Rooms) -> Result<Restoration, Rejection> {
         may_create(state, self.env, limits::VOLUME_MIN)?;
         check_replica(self.replica)?;
-        crate::copies::check_restore(state, self)?;
+        state.check_restore_into_preview(self)?;
 
         let named = state.volumes.named(self.env, &self.name, self.replica);
         let replaces = named.map(|(id, _)| id);

@@ -41,7 +41,7 @@ fn role_waits_for_an_undelete_and_ends_with_a_purge_or_a_new_app() {
         let mut sim = SimCluster::new();
         sim.apply(shop()).expect("applied");
         let env = sim.env("shop", "prod");
-        let developer = developer_on(&mut sim, 5, "app:main/shop");
+        let developer = developer_on(&mut sim, 5, "app:acme/shop");
 
         sim.keep_app_of(env).expect("deleted");
         assert!(sim.state.is_valid(developer, sim.now));

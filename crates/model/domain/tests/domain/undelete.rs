@@ -242,6 +242,9 @@ fn new_app_with_the_old_name_inherits_nothing() {
     assert_rejected!(fixture.undelete(None), Rejection::Undelete(UndeleteRefusal::NameTaken { .. }));
     fixture.undelete(Some("prod-old")).expect("the advised name is free");
     assert_eq!(fixture.sim.env("shop", "prod-old"), fixture.env);
+    fixture.assert_serves(0);
+    fixture.sim.ok(Command::Deploy(DeployCommand::Start { env: fixture.env, processes: Default::default() }));
+    fixture.sim.run(30);
     fixture.assert_serves(1);
     assert_eq!(fixture.routes(), 0, "the new environment keeps the host name");
     assert!(fixture.sim.state.envs[&fixture.env].holds_schedule(&name("report")));

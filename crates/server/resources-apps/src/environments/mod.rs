@@ -131,7 +131,7 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
 
     let closed = state.with_kept_restrictions(env.id, &target.manifest);
     let manifest = if read.query.reopen { &*target.manifest } else { &closed };
-    warnings.extend(restriction_warnings(&closed, &target.manifest, read.query.reopen));
+    warnings.extend(restriction_warnings(&closed, (target.number, &target.manifest), read.query.reopen));
 
     for process in state.scaled_back_by_rollback(env.id, &target.manifest) {
         warnings
@@ -166,13 +166,13 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
 }
 
 /// What a rollback does with the restrictions that `closed` has, and that the manifest of its release lacks.
-fn restriction_warnings(closed: &Manifest, target: &Manifest, reopens: bool) -> Vec<String> {
+fn restriction_warnings(closed: &Manifest, (number, target): (u32, &Manifest), reopens: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     for route in closed.routes.iter().filter(|route| !target.routes.contains(route)).filter_map(Route::key) {
         warnings.push(if reopens {
             format!("the route {route} loses the login, password or allow_from that it has now")
         } else {
-            format!("the route {route} keeps its login, password or allow_from; holdfast rollback --reopen removes them")
+            format!("the route {route} keeps its login, password or allow_from. To remove them, run: holdfast rollback {number} --reopen")
         });
     }
     warnings

@@ -1,13 +1,10 @@
 //! A first deploy waits for the values of an `env_file` that its commit lacks. Without them, an app starts with the
 //! passwords that are built into it.
 
-use holdfast_api::{builds::CommitApply, shell::quoted};
+use holdfast_api::{builds::CommitApply, git::LACKS_VALUES, shell::quoted};
 use holdfast_domain::{State, secrets::Recipients};
 use holdfast_types::{EnvId, Name, manifest::Manifest};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The words by which the question about a file is known among others.
-const LACKS_VALUES: &str = "would start without the values of";
 
 /// One question for each file whose values some process of a first deploy would lack.
 pub(super) fn questions(state: &State, env: EnvId, apply: &CommitApply) -> Vec<String> {

@@ -183,7 +183,8 @@ fn questions(state: &State, env: EnvId, new: &Manifest) -> Vec<String> {
         questions.push(format!("it lets previews copy the database {name}"));
     }
 
-    for before in old.iter().flat_map(|old| &old.volumes) {
+    // Adopted volumes are in no commit, and outlive each.
+    for before in current.iter().flat_map(|release| &release.declared().volumes) {
         questions.extend(volume_question(state, env, before, new));
     }
     questions

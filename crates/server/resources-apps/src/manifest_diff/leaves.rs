@@ -46,6 +46,8 @@ fn add(path: String, value: Value, leaves: &mut Flat) {
                 add(format!("{path}.{key}"), field, leaves);
             }
         }
+        // An empty list of capabilities differs from none.
+        Value::Array(_) if path.ends_with(".sandbox.capabilities") => leaves.push((path, shown(value))),
         Value::Array(elements) if elements.iter().all(Value::is_table) => add_tables(&path, elements, leaves),
         Value::String(text)
             if is_file_content(&path) || text.contains('\n') || text.len() > SHOWN_BYTES_MAX =>

@@ -105,7 +105,9 @@ pub(crate) fn shown(
 
 /// Warns about the routes that a failed deploy or a rollback has kept closed, and to which this manifest gives other rules.
 pub(crate) fn reopening_warnings(state: &State, env: &Environment, manifest: &Manifest) -> Vec<String> {
-    let Some(id) = state.env_names.get(&(env.app, env.name.clone())) else { return Vec::new() };
+    // A preview is as closed after an apply as its original demands.
+    let id = state.env_names.get(&(env.app, env.name.clone())).filter(|id| !state.is_preview(**id));
+    let Some(id) = id else { return Vec::new() };
 
     let mut warnings = Vec::new();
     for route in state.routes_kept_closed(*id) {

@@ -7,7 +7,7 @@
 //! ```
 
 use super::VolumeRef;
-use crate::{logs::AGENT_REQUEST_TIMEOUT, remote_agents};
+use crate::remote_agents::{self, AGENT_REQUEST_TIMEOUT};
 use axum::{
     body::BodyDataStream,
     extract::{self, Request},

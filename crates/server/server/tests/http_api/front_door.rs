@@ -257,6 +257,12 @@ async fn new_image_does_not_open_what_a_failed_deploy_has_closed() {
     api.submit(Command::Deploy(DeployCommand::Fail { deploy, failure })).await;
 
     let request = DeployRequest { image: "registry.test/shop:2".to_owned(), process: None };
-    let problem = refusal(api.write(routes::DEPLOY, SHOP_PROD, &request).await);
-    assert!(problem.code == Code::Conflict && problem.detail.contains("shop.apps.test"), "{problem:?}");
+    let deploy = api.write(routes::DEPLOY, SHOP_PROD, &request).await.expect("accepted").result.deploy;
+    let deploy = deploy.expect("a deploy");
+    for step in [DeployCommand::StartRolling { deploy }, DeployCommand::CutOver { deploy }] {
+        api.submit(Command::Deploy(step)).await;
+    }
+    let logins: Vec<bool> =
+        api.core.state().routes_of(api.env()).map(|(_, route)| route.rules.login).collect();
+    assert_eq!(logins, [true]);
 }

@@ -45,7 +45,8 @@ async fn role_access_matches_documented_permissions() {
             if open.contains(&key) || may.contains(&key) {
                 continue;
             }
-            let request = api.bare(&method, &url).bearer_auth(secret);
+            // As through a proxy, because a client on loopback may read the metrics.
+            let request = api.bare(&method, &url).bearer_auth(secret).header("x-real-ip", "192.0.2.1");
             let (status, problem) = problem(request.request_id(api.id())).await;
             assert_eq!((status, problem.code), (403, Code::Forbidden), "{role} {method} {path}");
         }
