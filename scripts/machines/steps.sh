@@ -142,7 +142,7 @@ from_package() {
     equal "the cap of memory" "$(on one 'cat /sys/fs/cgroup/holdfast-*/ins_*/memory.max' | sort -u)" $((32 << 20))
 }
 
-has_room() { [ "$(holdfast volumes show data --app files --json | jq .free)" -gt $(($1 << 20)) ]; }
+has_room() { [ "$(holdfast volumes show data --app files --json | jq -r .free | numfmt --from=auto)" -gt $(($1 << 20)) ]; }
 
 # A volume grows under a running app. That needs CAP_SYS_RESOURCE, which the other tests may lack.
 volume_growth() {
@@ -158,9 +158,9 @@ END
     before=$(instance_pids)
 
     # The second file does not fit into the first size.
-    holdfast exec --app files -- dd if=/dev/zero of=/data/one bs=1M count=40 conv=fsync </dev/null
+    holdfast exec --app files -- busybox dd if=/dev/zero of=/data/one bs=1M count=40 conv=fsync </dev/null
     eventually has_room 60
-    holdfast exec --app files -- dd if=/dev/zero of=/data/two bs=1M count=50 conv=fsync </dev/null
+    holdfast exec --app files -- busybox dd if=/dev/zero of=/data/two bs=1M count=50 conv=fsync </dev/null
     equal "what runs" "$(instance_pids)" "$before"
     holdfast stop --app files
 }
